@@ -33,6 +33,8 @@ ready to be fetched while it waits for data of the rest."""
 
 _NEVER = float("inf")
 
+Leaders = Callable[[TopicPartition], PartitionView | None]
+
 
 class Ticket(NamedTuple):
     """A partition in a fetch under way, and its generation then."""
@@ -90,7 +92,7 @@ class FetchState:
 
     # -- fetching -----------------------------------------------------------------------------------------
 
-    def wanted(self, now: float, leader: Callable[[TopicPartition], PartitionView | None]) -> dict[int, FetchPlan]:
+    def wanted(self, now: float, leader: Leaders) -> dict[int, FetchPlan]:
         """What should be fetched now: at most one request for each broker."""
         excess = self.buffered - self._settings.prefetch_bytes
         if excess >= 0 and not self._can_give_way(excess):
@@ -104,11 +106,21 @@ class FetchState:
         plans = {
             broker: self._plan(states[:MAX_PARTITIONS_PER_REQUEST], self._fetches.get(broker, 0))
             for broker, states in by_broker.items()
-            if self._fetches.get(broker, 0) < FETCHES_PER_BROKER
+            if self._has_place(broker, states, leader)
         }
         if plans and excess >= 0:
             self._give_way()
         return plans
+
+    def _has_place(self, broker: int, states: Sequence[tuple[PartitionState, PartitionView]], leader: Leaders) -> bool:
+        """May a request for these go out? One that would wait for records does not take the last place from a partition
+        that needs it as soon as its buffer has room: they go with the next request."""
+        free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
+        if free != 1 or any(state.fetch_from < state.high_watermark for state, _ in states):
+            return free > 0
+        most = self._settings.max_partition_fetch_bytes
+        full = (leader(state.tp) for state in self.partitions.values() if state.buffered >= most and not state.paused)
+        return not any(view is not None and view.leader == broker for view in full)
 
     def _can_give_way(self, excess: int) -> bool:
         """Would there be room without what the paused partitions hold?"""
@@ -122,7 +134,7 @@ class FetchState:
                 return
             self.read_again(state)
 
-    def leaderless(self, now: float, leader: Callable[[TopicPartition], PartitionView | None]) -> list[PartitionState]:
+    def leaderless(self, now: float, leader: Leaders) -> list[PartitionState]:
         """Those that should be fetched but have no leader."""
         return [
             state

@@ -339,3 +339,21 @@ def test_what_is_handed_out_has_no_gaps_for_any_history(history: list[tuple[str,
         assert state.error is None
         assert fetch.buffered == state.buffered == sum(r.header.size for r in state.ready)
         assert state.in_flight == sum(p.tickets[0].generation == state.generation for p in plans) <= 1
+
+
+@pytest.mark.parametrize("paused", [False, True])
+def test_partitions_at_their_end_do_not_take_the_last_request_from_one_with_a_backlog(paused: bool) -> None:
+    """Found by a benchmark: three long polls took all places, and the backlog stood still for fetch_max_wait_ms."""
+    *ending, busy = tps = [TopicPartition("t", number) for number in range(4)]
+    fetch = machine(*tps, max_partition_fetch_bytes=1024)
+    answer(fetch, start(fetch), *[batch(0, 99)] * 3, batch(0, 50, size=100))  # all buffers are full; 99 is the end
+    for tp in ending[:2]:
+        fetch.take(state_of(fetch, tp))
+        start(fetch)
+    fetch.take(state_of(fetch, ending[2]))
+    assert fetch.wanted(0.0, leader) == {}
+    if paused:
+        state_of(fetch, busy).paused = True
+    else:
+        fetch.take(state_of(fetch, busy))
+    assert [asked.partition for asked in start(fetch).request.partitions] == ([2] if paused else [2, 3])
