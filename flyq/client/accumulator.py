@@ -128,8 +128,10 @@ class Accumulator:
             batch = self.open_batch(queue, now)
         if headers:
             batch.headers[len(batch.values)] = own_headers(headers)
-        batch.timestamps.append(timestamp)
-        batch.keys.append(key)
+        if timestamp != batch.timestamp:
+            batch.begin_run(timestamp)
+        if key is not None:
+            batch.add_keys((key,))
         batch.values.append(value)
         batch.size += size
         self.buffered += size
@@ -139,17 +141,17 @@ class Accumulator:
         """`append` for a value that comes alone, as most do, and goes where the one before it went, as most do. None:
         it is not that simple, and nothing has changed."""
         queue = topic.run
-        if queue is None or type(value) is not bytes:
+        if queue is None or type(value) is not bytes or (batch := queue.open) is None:
             return None
-        batch = queue.open
         size = PER_RECORD + len(value)
-        if batch is None or batch.size + size > topic.batch_limit or self.buffered + size > self.buffer_memory:
+        filled, buffered = batch.size + size, self.buffered + size
+        if filled > topic.batch_limit or buffered > self.buffer_memory:
             return None
-        batch.timestamps.append(timestamp)
-        batch.keys.append(None)
+        if timestamp != batch.timestamp:
+            batch.begin_run(timestamp)
         batch.values.append(value)
-        batch.size += size
-        self.buffered += size
+        batch.size = filled
+        self.buffered = buffered
         return batch
 
     def open_batch(self, queue: PartitionQueue, now: float) -> Batch:

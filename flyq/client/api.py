@@ -27,7 +27,7 @@ from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import KIB, MIB
+from flyq.model.limits import MIB
 from flyq.security.port_tls import client_tls
 
 
@@ -109,7 +109,7 @@ class Client:
         acks: int | str = "all",
         enable_idempotence: bool | None = None,
         linger_ms: float = 0,
-        batch_size: int = 256 * KIB,
+        batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
         max_request_bytes: int = 4 * MIB,

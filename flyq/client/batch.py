@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import Callable, Generator
-from itertools import repeat
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Generator, Iterator, Sequence
+from itertools import chain, repeat
+from operator import sub
 
 import msgspec
 
@@ -30,11 +32,15 @@ class Batch:
     counts the attempts that ended without an answer: each may have put a copy into the log (P5). `alone`: it must
     travel by itself, because a request with others was refused and nobody knows for whose sake. `identity` and
     `sequence` are its numbers (P1), -1 = none yet.
+
+    Only `values` has an entry for each record. `keys` ends with the last record that has one. Timestamps are kept as
+    runs of records with the same one; `timestamp` is that of the last run, which a further value joins.
     """
 
     __slots__ = (
-        "alone", "attempts", "base_offset", "count", "deadline", "done", "error", "headers", "identity", "keys",
-        "partition", "ready_at", "sealed", "sequence", "size", "timestamps", "topic", "unknown", "values", "waiters",
+        "_run_starts", "_run_timestamps", "alone", "attempts", "base_offset", "count", "deadline", "done", "error",
+        "headers", "identity", "keys", "partition", "ready_at", "sealed", "sequence", "size", "timestamp", "topic",
+        "unknown", "values", "waiters",
     )  # fmt: skip
 
     def __init__(self, topic: str, partition: int, ready_at: float, deadline: float) -> None:
@@ -44,7 +50,9 @@ class Batch:
         self.deadline = deadline
         self.size = EMPTY_SIZE
         self.count = 0
-        self.timestamps: list[int] = []
+        self.timestamp = -1
+        self._run_starts: list[int] = []
+        self._run_timestamps: list[int] = []
         self.keys: list[bytes | None] = []
         self.values: list[bytes | None] = []
         self.headers: dict[int, Headers] = {}  # most records have none
@@ -59,15 +67,39 @@ class Batch:
         self.base_offset = -1
         self.waiters: list[Callable[[], None]] = []
 
+    def begin_run(self, timestamp: int) -> None:
+        """The next values, at least one, have this timestamp."""
+        self.timestamp = timestamp
+        self._run_starts.append(len(self.values))
+        self._run_timestamps.append(timestamp)
+
+    def add_keys(self, keys: Sequence[bytes | None]) -> None:
+        """The keys of the next values."""
+        if missing := len(self.values) - len(self.keys):
+            self.keys += [None] * missing
+        self.keys += keys
+
+    def _runs(self, start: int, stop: int) -> tuple[list[int], list[int]]:
+        """Timestamps and lengths of the runs of the records [start, stop)."""
+        first, end = bisect_right(self._run_starts, start), bisect_left(self._run_starts, stop)
+        between = self._run_starts[first:end]
+        return self._run_timestamps[first - 1 : end], list(map(sub, [*between, stop], [start, *between]))
+
+    def timestamps(self, start: int, stop: int) -> Iterator[int]:
+        """Of the records [start, stop)."""
+        return chain.from_iterable(map(repeat, *self._runs(start, stop)))
+
     def seal(self, codec: int, *, checksum: bool = True) -> bytearray:
         """Encode once; the columns but the timestamps are let go. A codec that makes the batch larger is not used,
         so that a batch never outgrows `size`. Without `checksum` it gets one together with its numbers."""
         if self.sealed is None:
             self.count = count = len(self.values)
             headers = [self.headers.get(i) for i in range(count)] if self.headers else None
-            batch = encode_batch(self.timestamps, self.keys, self.values, headers, codec=codec, checksum=checksum)
+            keys = self.keys + [None] * (count - len(self.keys)) if self.keys else None
+            timestamps, runs = self._runs(0, count)
+            batch = encode_batch(timestamps, keys, self.values, headers, runs=runs, codec=codec, checksum=checksum)
             if codec != NONE and len(batch) > self.size:
-                batch = encode_batch(self.timestamps, self.keys, self.values, headers, checksum=checksum)
+                batch = encode_batch(timestamps, keys, self.values, headers, runs=runs, checksum=checksum)
             self.sealed = batch
             self.keys = []
             self.values = []
@@ -98,7 +130,8 @@ class Batch:
         if error is not None:
             raise error
         offset = self.base_offset + index if self.base_offset >= 0 else -1
-        return RecordMetadata(self.topic, self.partition, offset, self.timestamps[index])
+        timestamp = self._run_timestamps[bisect_right(self._run_starts, index) - 1]
+        return RecordMetadata(self.topic, self.partition, offset, timestamp)
 
     def results(self, start: int, count: int) -> list[RecordMetadata | FlyqError]:
         """The same for a run of records, with the error in the place of each that it hit."""
@@ -106,7 +139,7 @@ class Batch:
             return [self.error] * count
         base = self.base_offset
         offsets = range(base + start, base + start + count) if base >= 0 else repeat(-1, count)
-        stamps = self.timestamps[start : start + count]
+        stamps = self.timestamps(start, start + count)
         return list(map(RecordMetadata, repeat(self.topic), repeat(self.partition), offsets, stamps))
 
 

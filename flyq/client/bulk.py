@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from itertools import accumulate, repeat
+from itertools import accumulate
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -169,8 +169,10 @@ def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: i
         batch = machine.open_batch(queue, now)
     keys, values, size = feed.take(limit - batch.size)
     at, count = len(batch.values), len(values)
-    batch.timestamps.extend(repeat(timestamp, count))
-    batch.keys.extend(repeat(None, count) if keys is None else keys)
+    if timestamp != batch.timestamp:
+        batch.begin_run(timestamp)
+    if keys is not None:
+        batch.add_keys(keys)
     batch.values.extend(values)
     batch.size += size
     machine.buffered += size

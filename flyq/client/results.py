@@ -62,9 +62,12 @@ class SendResults(Sequence[SendResult]):
     def __getitem__(self, at: int | slice) -> SendResult | list[SendResult]:
         if self._all is None and isinstance(at, int) and len(self._parts) == 1:
             spans = self._parts[0][1]
-            if isinstance(spans, list) and len(spans) == 1:  # as for most lists: one look needs no others
-                at = range(self._count)[at]
-                return spans[0].batch.results(spans[0].start + at, 1)[0]
+            if isinstance(spans, list):  # as for most lists: one look needs no others
+                left = range(self._count)[at]
+                for batch, start, length in spans:
+                    if left < length:
+                        return batch.error or batch.metadata(start + left)
+                    left -= length
         return self._list()[at]
 
     def __iter__(self) -> Iterator[SendResult]:

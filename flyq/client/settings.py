@@ -57,7 +57,7 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acks: int | str = "all"
     enable_idempotence: bool | None = None
     linger_ms: float = 0
-    batch_size: int = 256 * KIB
+    batch_size: int = MIB
     buffer_memory: int = 64 * MIB
     max_in_flight: int = 5
     max_request_bytes: int = 4 * MIB

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from typing import TypeGuard
@@ -107,6 +108,7 @@ def encode_batch(
     values: Sequence[bytes | None],
     headers: Sequence[Headers | None] | None = None,
     *,
+    runs: Sequence[int] | None = None,
     codec: int = NONE,
     base_offset: int = 0,
     leader_epoch: int = 0,
@@ -115,21 +117,19 @@ def encode_batch(
     last_offset_delta: int | None = None,
     checksum: bool = True,
 ) -> bytearray:
-    """A batch of columns; `timestamps` are absolute. The offsets are for compacted batches. Without `checksum` it is
-    not whole before `stamp_producer`."""
+    """A batch of columns; `timestamps` are absolute, one for each record, or with `runs` for so many in a row. The
+    offsets are for compacted batches. Without `checksum` it is not whole before `stamp_producer`."""
     count = len(values)
     if not 0 < count <= MAX_RECORDS_PER_BATCH:
         raise RecordTooLarge(f"a batch holds 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
     if headers is not None and sum([len(h) for h in headers if h]) > MAX_HEADER_PAIRS_PER_BATCH:
         raise RecordTooLarge(f"the records of a batch have at most {MAX_HEADER_PAIRS_PER_BATCH} headers together")
     base = low = top = timestamps[0]
-    deltas = None
-    if timestamps.count(base) < count:
-        distinct = {timestamp: timestamp - base for timestamp in set(timestamps)}  # few: they are milliseconds
-        low, top = min(distinct), max(distinct)
-        deltas = list(map(distinct.__getitem__, timestamps))
+    if timestamps.count(base) < len(timestamps):
+        low, top = min(timestamps), max(timestamps)
     if low < 0 or top > _LARGEST_TIMESTAMP:
         raise InvalidRecord(f"a timestamp is milliseconds since 1970, not {low if low < 0 else top}")
+    deltas = None if low == top else _deltas(timestamps, runs)
     if keys is not None and keys.count(None) == count:
         keys = None
     if codec == NONE and _are_large(values):
@@ -139,6 +139,15 @@ def encode_batch(
     last = count - 1 if last_offset_delta is None else last_offset_delta
     _write_header(batch, base_offset, leader_epoch, codec, last, base, top, producer, count)
     return _seal(batch) if checksum else batch
+
+
+def _deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]:
+    """For each record, its distance from the first timestamp."""
+    base = timestamps[0]
+    deltas = array("q", [timestamp - base for timestamp in timestamps])
+    if runs is None or max(runs) == 1:
+        return deltas
+    return array("q", b"".join([deltas[at : at + 1] * length for at, length in enumerate(runs)]))
 
 
 def _are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:

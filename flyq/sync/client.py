@@ -18,7 +18,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ClientSettings
 from flyq.model.errors import ClientClosed
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import KIB, MIB
+from flyq.model.limits import MIB
 from flyq.sync.admin import Admin
 from flyq.sync.background import Background, current, refuse_in_loop
 from flyq.sync.consumer import Consumer
@@ -114,7 +114,7 @@ class Client:
         acks: int | str = "all",
         enable_idempotence: bool | None = None,
         linger_ms: float = 0,
-        batch_size: int = 256 * KIB,
+        batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
         max_request_bytes: int = 4 * MIB,

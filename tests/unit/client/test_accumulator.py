@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations
 from random import Random
 from typing import Any
 
@@ -113,7 +114,7 @@ def test_a_request_carries_several_batches_and_offsets_follow() -> None:
         put(acc, t, bytes([i]) * 340)
     (queue,) = acc.ready(1.0)
     batches = take(acc, queue, 1.0)
-    assert [len(b.timestamps) for b in batches] == [2, 2, 1]
+    assert [b.count or len(b.values) for b in batches] == [2, 2, 1]
     acc.succeeded(queue, 100)
     assert [b.base_offset for b in batches] == [100, 102, 104]
     assert acc.buffered == 0 and acc.next_wakeup() == INF
@@ -434,6 +435,32 @@ def test_the_short_way_puts_each_value_where_the_long_way_does(steps: list[Any])
                     made.append(batch or acc.append(t, key, value, None, 7, None, 0.0))
                 except BufferFull:
                     made.append(Batch("full", -1, 0.0, 0.0))
-        return [(batch.partition, batch.timestamps, batch.size) for batch in made], acc.buffered
+        return [(b.partition, list(b.timestamps(0, b.count or len(b.values))), b.size) for b in made], acc.buffered
 
     assert run(short=True) == run(short=False)
+
+
+@given(st.lists(st.tuples(st.sampled_from([None, b"", b"k"]), st.sampled_from([0, 7, 8, 2**62]), st.integers(0, 4))))
+def test_each_record_keeps_its_key_and_timestamp(calls: list[tuple[bytes | None, int, int]]) -> None:
+    """Batches hold runs of timestamps, and keys only as far as there are any. A count of 0: one record by itself."""
+    acc = machine(buffer_memory=1 << 30)
+    t = topic(acc)
+    sent = []
+    for key, timestamp, count in calls:
+        value = b"%d" % len(sent)
+        sent += [(key, value, timestamp)] * (count or 1)
+        if count:
+            columns = bulk.columns_of(None if key is None else [key] * count, [value] * count)
+            bulk.extend(acc, t.queues[0], columns, timestamp, 0.0)
+        elif key is not None or not acc.append_value(t, value, timestamp):
+            put(acc, t, value, key=key, timestamp=timestamp, partition=None)
+    found = []
+    for batch in acc.unfinished():
+        records = list(read_records(bytes(batch.seal(0))))
+        found += [(record.key, record.value, record.timestamp) for record in records]
+        batch.finish(0, None)
+        told = [batch.metadata(at) for at in range(batch.count)]
+        assert [each.timestamp for each in told] == [record.timestamp for record in records]
+        for start, stop in combinations(range(batch.count + 1), 2):
+            assert batch.results(start, stop - start) == told[start:stop]
+    assert found == sent

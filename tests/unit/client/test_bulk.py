@@ -119,7 +119,7 @@ def test_the_same_records_arrive_in_order(
     grown = acc.buffered - held
     assert grown <= bulk.bulk_room(columns, topic)
     assert acc.buffered == sum(batch.size for batch in acc.unfinished())
-    assert all(b.size <= topic.batch_limit or len(b.timestamps) == 1 for b in acc.unfinished())
+    assert all(b.size <= topic.batch_limit or (b.count or len(b.values)) == 1 for b in acc.unfinished())
 
 
 def test_a_given_partition_takes_all() -> None:
@@ -140,5 +140,5 @@ def test_a_record_larger_than_a_batch_has_one_of_its_own() -> None:
     acc, topic = set_up(1)
     columns = bulk.columns_of(None, [b"a", bytes(5000), b"b"])
     spans = bulk.extend(acc, topic.queues[0], columns, 7, 0.0)
-    assert [(span.length, len(span.batch.timestamps)) for span in spans] == [(1, 1), (1, 1), (1, 1)]
+    assert [(span.length, span.batch.count or len(span.batch.values)) for span in spans] == [(1, 1), (1, 1), (1, 1)]
     assert spans[1].batch.size == EMPTY_SIZE + record_size(None, bytes(5000), None)

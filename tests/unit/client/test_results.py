@@ -13,7 +13,9 @@ from flyq.model.errors import DeliveryTimeout, FlyqError, RecordTooLarge
 
 def batch(partition: int, count: int, base_offset: int, error: FlyqError | None = None) -> Batch:
     made = Batch("t", partition, 0.0, 1.0)
-    made.timestamps = list(range(100, 100 + count))
+    for timestamp in range(100, 100 + count):
+        made.begin_run(timestamp)
+        made.values.append(b"")
     made.finish(base_offset, error)
     return made
 
@@ -33,6 +35,15 @@ def test_records_that_went_into_one_batch() -> None:
     assert results[1:] == [of(1, 43, 103), of(1, 44, 104)] and results[-1] == of(1, 44, 104)
     assert results != [of(1, 42, 102)] and results != (of(1, 42, 102),)
     assert repr(results) == repr(list(results))
+
+
+def test_one_look_into_a_list_that_went_into_several_batches() -> None:
+    late = DeliveryTimeout("late")
+    spans = [Span(batch(0, 5, 40), 3, 2), Span(batch(1, 1, -1, late), 0, 1), Span(batch(2, 4, 7), 0, 2)]
+    results = SendResults(5, [(range(5), spans)])
+    looks = [results[at] for at in range(5)]
+    assert looks[1] == of(0, 44, 104) and isinstance(looks[2], DeliveryTimeout) and looks[3] == of(2, 7, 100)
+    assert looks == list(results)
 
 
 def test_each_result_stands_where_its_record_stood() -> None:
