@@ -14,6 +14,9 @@ RESEND_SECONDS = 0.5
 """A push that was not answered for that long is sent again (over TCP it is only lost with its connection)."""
 NOT_READY_SECONDS = 0.1
 """A follower whose metadata is behind is asked again after that."""
+WATERMARK_SECONDS = 0.02
+"""Between two pushes that bring nothing but a high watermark. While records keep coming it travels with them: pushes of
+its own and their acks were half of all frames."""
 WINDOW_PUSHES = 16
 WINDOW_BYTES = 4 * 1024 * 1024
 """Pushes to one follower of one partition under way: hides the round trip, bounds what a follower must hold."""
@@ -44,6 +47,7 @@ class Progress:
         "sent_at",
         "told",
         "waiting",
+        "watermark_at",
     )
 
     def __init__(self, incarnation: int, log_end: int, now: float) -> None:
@@ -63,6 +67,8 @@ class Progress:
         """When the last push went out; no further one before; when to look again whether it should have answered."""
         self.told = (NONE, NONE)
         """High watermark and log start of the last push."""
+        self.watermark_at = float("-inf")
+        """From then on a high watermark is worth a push of its own."""
         self.caught_up_at = self.mark_time = now
         self.mark_end = log_end
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from flyq.metadata.image import PartitionState
 from flyq.replica.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
 from flyq.replica.outputs import MoveStart, Now, ReadAhead
-from flyq.replica.progress import NOT_READY_SECONDS, RESEND_SECONDS, Progress
+from flyq.replica.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
 from flyq.replica.quorum import quorum
 from flyq.replica.store import FOREVER, Store
 from flyq.replica.surroundings import Surroundings
@@ -81,12 +81,14 @@ class Pusher:
         while progress.next < log.log_end_offset and progress.may_send(now.seconds):
             if not self._push_data(peer, progress, now):
                 return
-        if progress.may_send(now.seconds) and (progress.probing or progress.told != self._news()):
-            self._push(peer, progress, max(progress.next, log.log_start_offset), _NOTHING, 0, now)
-
-    def _news(self) -> tuple[int, int]:
-        """What followers are told at once when it moves."""
-        return self._store.log.high_watermark, self._store.log.log_start_offset
+        if not progress.may_send(now.seconds):
+            return
+        watermark, log_start = progress.told
+        if not progress.probing and log_start == log.log_start_offset:
+            if watermark == log.high_watermark or now.seconds < progress.watermark_at:
+                return
+            progress.watermark_at = now.seconds + WATERMARK_SECONDS
+        self._push(peer, progress, max(progress.next, log.log_start_offset), _NOTHING, 0, now)
 
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
         """False when it must wait: for the throttle, or for the disk."""
@@ -158,7 +160,7 @@ class Pusher:
     ) -> None:
         """One push that begins at offset `start` and covers `offsets` of them; `rows`: the producers before it (F6)."""
         state, log = self._state, self._store.log
-        watermark, log_start = news = self._news()  # once: a worker may be moving the start
+        watermark, log_start = news = log.high_watermark, log.log_start_offset  # once: a worker may move the start
         if 0 < start == log_start == log.log_end_offset:
             rows = log.producer_rows(start)
         producers = encode_snapshot(start, rows) if rows else b""
@@ -274,4 +276,6 @@ class Pusher:
             if not self.is_settled(progress):
                 again = max(progress.sent_at + RESEND_SECONDS, progress.look_at)
                 due = min(due, progress.not_before if progress.not_before > progress.sent_at else again)
+                if progress.told[0] != self._store.log.high_watermark and progress.may_send(progress.watermark_at):
+                    due = min(due, progress.watermark_at)
         return due

@@ -22,6 +22,7 @@ from flyq.records.header import parse_header
 from flyq.replica.fleet import Fleet
 from flyq.replica.messages import DIVERGED, GAP, PeerFrame, pushed_batches
 from flyq.replica.outputs import FlushAll, MarkDamaged, SetAside, Sync
+from flyq.replica.progress import WATERMARK_SECONDS
 from flyq.storage.producer_snapshot import decode_snapshot
 from tests.support.replicas import Bench
 
@@ -150,6 +151,21 @@ def test_l3_a_settled_partition_is_silent(bench: Bench) -> None:
         bench.later(0.1)
     assert bench.pushes(2) == bench.pushes(3) == []
     assert bench.replica.next_due() == float("inf")
+
+
+def test_l3_a_watermark_that_keeps_moving_travels_with_the_records_and_the_last_one_follows(bench: Bench) -> None:
+    bench.later(WATERMARK_SECONDS)
+    for end, name in enumerate("abc", 1):
+        bench.produce(name)
+        bench.run()
+        for peer in (2, 3):
+            bench.ack(peer, end)
+    assert set(bench.answers()) == {"a", "b", "c"}
+    told = [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)]
+    assert told == [(0, True), (1, False), (1, True), (2, True)]
+    assert bench.replica.next_due() == bench.now.seconds + WATERMARK_SECONDS
+    bench.later(WATERMARK_SECONDS)
+    assert [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)] == [(3, False)]
 
 
 def test_l3_what_was_just_appended_is_pushed_as_it_is(bench: Bench) -> None:
