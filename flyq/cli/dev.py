@@ -22,7 +22,7 @@ from flyq.cli.data_reset import empty_data_folder, entries_to_remove
 from flyq.cli.options import confirm, yes_option
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
-from flyq.cli.serving import serve_until_stopped
+from flyq.cli.serving import broker_of_this_process, serve_until_stopped
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.temporary import temporary_folder
 from flyq.model.errors import TopicExists, UsageError
@@ -66,11 +66,7 @@ def dev(port: int, data_dir: str | None, topics: tuple[str, ...], reset: bool, y
 
 
 async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, temporary: bool) -> None:
-    from flyq.app.broker import Broker
-    from flyq.telemetry.logs import setup_logging
-
-    setup_logging(config.telemetry.log_level, config.telemetry.log_format)
-    broker = Broker(config)
+    broker = broker_of_this_process(config)
 
     async def started() -> None:
         if topics:

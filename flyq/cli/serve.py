@@ -10,7 +10,7 @@ from flyq.app.config import BrokerConfig, load_config
 from flyq.cli.output import note
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import run_async
-from flyq.cli.serving import serve_until_stopped
+from flyq.cli.serving import broker_of_this_process, serve_until_stopped
 
 
 @click.command(epilog=EXIT_CODES)
@@ -49,11 +49,7 @@ def serve(
 
 
 async def _run(config: BrokerConfig) -> None:
-    from flyq.app.broker import Broker
-    from flyq.telemetry.logs import setup_logging
-
-    setup_logging(config.telemetry.log_level, config.telemetry.log_format)
-    broker = Broker(config)
+    broker = broker_of_this_process(config)
 
     async def started() -> None:
         note(f"FlyQ is ready at {broker.address}")

@@ -3,18 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 import sys
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.output import note
+from flyq.host.process import raise_open_files_limit
 from flyq.model.errors import BrokerUnreachable, FlyqError
 
 if TYPE_CHECKING:
     from flyq.app.broker import Broker
+    from flyq.app.config import BrokerConfig
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+def broker_of_this_process(config: BrokerConfig) -> Broker:
+    """A broker, not started, with the process set up for it: logging, open files, the garbage collector."""
+    gc.disable()  # what modules make stays for ever: the collector need not look at it, now or in any later pause
+    try:
+        from flyq.app.broker import Broker
+        from flyq.telemetry.logs import setup_logging
+
+        gc.freeze()
+    finally:
+        gc.enable()
+    raise_open_files_limit()
+    setup_logging(config.telemetry.log_level, config.telemetry.log_format)
+    return Broker(config)
 
 
 async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[Any, Any, None]]) -> None:

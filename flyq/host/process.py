@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import resource
 import sys
 import time
+
+_ENOUGH_FILES = 65_536
 
 
 def open_files() -> tuple[int, int]:
@@ -17,6 +20,15 @@ def open_files() -> tuple[int, int]:
     except OSError:
         count = -1
     return count, -1 if limit == resource.RLIM_INFINITY else limit
+
+
+def raise_open_files_limit() -> None:
+    """Raise the soft limit, often 1,024, to 65,536 or the hard one. It stays if it is higher or the system refuses."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = _ENOUGH_FILES if hard == resource.RLIM_INFINITY else min(hard, _ENOUGH_FILES)
+    if 0 <= soft < wanted:
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def resident_bytes() -> int:

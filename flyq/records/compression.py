@@ -6,11 +6,10 @@ gzip and zstd are their standard frames, lz4 is the lz4 frame format, snappy the
 
 from __future__ import annotations
 
+import functools
 import struct
 from collections.abc import Callable
 from typing import Any, NamedTuple
-
-import cramjam
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
@@ -23,21 +22,11 @@ _SIZE = struct.Struct(">I")
 class Codec(NamedTuple):
     """A codec; `into(source, target)` returns the bytes it wrote and raises when they do not fit."""
 
-    number: int
-    name: str
     compress: Callable[[Buffer], Any]
     into: Callable[[Buffer, bytearray], int]
 
 
-_CODECS = (
-    Codec(1, "gzip", lambda data: cramjam.gzip.compress(data, level=6), cramjam.gzip.decompress_into),
-    Codec(2, "zstd", lambda data: cramjam.zstd.compress(data, level=3), cramjam.zstd.decompress_into),
-    # cramjam's default lz4 level is high compression: 122 MB/s at 16 KiB, level 1 gives 583
-    Codec(3, "lz4", lambda data: cramjam.lz4.compress(data, level=1), cramjam.lz4.decompress_into),
-    Codec(4, "snappy", cramjam.snappy.compress_raw, cramjam.snappy.decompress_raw_into),
-)
-_BY_NUMBER = {codec.number: codec for codec in _CODECS}
-_BY_NAME = {codec.name: codec.number for codec in _CODECS} | {"none": 0}
+_BY_NAME = {"none": 0, "gzip": 1, "zstd": 2, "lz4": 3, "snappy": 4}
 
 NONE = 0
 CODEC_NAMES = tuple(sorted(_BY_NAME))
@@ -58,7 +47,7 @@ def codec_name(number: int) -> str:
 
 def is_known(number: int) -> bool:
     """Can this version read it?"""
-    return number == NONE or number in _BY_NUMBER
+    return number in _BY_NAME.values()
 
 
 def compress(number: int, body: bytes) -> bytes:
@@ -84,20 +73,32 @@ def decompress(number: int, stored: Buffer) -> Buffer:
     """The plain body. Raises `CorruptBatch`, `UnsupportedCodec`."""
     if number == NONE:
         return stored
+    from cramjam import DecompressionError
+
     codec = _codec(number)
     size = plain_size(number, stored)
     target = bytearray(size)
     try:
         written = codec.into(memoryview(stored)[_SIZE.size :], target)
-    except (cramjam.DecompressionError, ValueError, OSError, OverflowError) as error:
-        raise CorruptBatch(f"a {codec.name} body does not inflate: {error}") from None
+    except (DecompressionError, ValueError, OSError, OverflowError) as error:
+        raise CorruptBatch(f"a {codec_name(number)} body does not inflate: {error}") from None
     if written != size:
-        raise CorruptBatch(f"a {codec.name} body inflates to {written} bytes, not the {size} it names")
+        raise CorruptBatch(f"a {codec_name(number)} body inflates to {written} bytes, not the {size} it names")
     return target
 
 
+@functools.cache
 def _codec(number: int) -> Codec:
+    from cramjam import gzip, lz4, snappy, zstd  # 1.4 MiB, which a broker that looks into no record never needs
+
+    codecs = {
+        "gzip": Codec(lambda data: gzip.compress(data, level=6), gzip.decompress_into),
+        "zstd": Codec(lambda data: zstd.compress(data, level=3), zstd.decompress_into),
+        # cramjam's default lz4 level is high compression: 122 MB/s at 16 KiB, level 1 gives 583
+        "lz4": Codec(lambda data: lz4.compress(data, level=1), lz4.decompress_into),
+        "snappy": Codec(snappy.compress_raw, snappy.decompress_raw_into),
+    }
     try:
-        return _BY_NUMBER[number]
+        return codecs[codec_name(number)]
     except KeyError:
         raise UnsupportedCodec(f"compression codec {number} is not known to this version") from None

@@ -36,10 +36,12 @@ class ActiveFile(Protocol):
 
 
 class FileCache:
-    """Thread-safe. `capacity` bounds cached files and maps, and separately the files open for appending (these are
-    closed when they are clean, the longest unused first; dirty ones may exceed the bound until they are flushed)."""
+    """Thread-safe. `capacity` bounds cached files and maps, and separately the files open for appending, unless
+    `appending` allows more of these. They are closed when they are clean, the longest unused first; dirty ones may
+    exceed the bound until they are flushed."""
 
-    def __init__(self, capacity: int = MAX_OPEN_SEGMENT_FILES) -> None:
+    def __init__(self, capacity: int = MAX_OPEN_SEGMENT_FILES, appending: int = 0) -> None:
+        self._appending = max(capacity, appending)
         self._capacity = capacity
         self._lock = threading.Lock()
         self._entries: OrderedDict[Token, Any] = OrderedDict()
@@ -85,7 +87,7 @@ class FileCache:
         """Count a file that was opened for appending; closes the longest unused clean ones beyond the bound."""
         with self._lock:
             self._active[token] = file
-            excess = len(self._active) - self._capacity
+            excess = len(self._active) - self._appending
             idle = sorted(self._active.items(), key=lambda item: item[1].last_used) if excess > 0 else []
         for other, active in idle:
             if excess <= 0:

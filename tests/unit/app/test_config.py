@@ -154,7 +154,7 @@ def test_every_setting_is_used_by_somebody() -> None:
         root / "app" / "config_cluster.py",
         root / "cli" / "runtime.py",
         root / "cli" / "dev.py",
-        root / "cli" / "serve.py",
+        root / "cli" / "serving.py",
     )
     text = "".join(path.read_text() for path in users)
     for key in KEYS:

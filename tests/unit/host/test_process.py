@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import sys
 import time
 from pathlib import Path
@@ -53,3 +54,14 @@ def test_numbers_as_prometheus_clients_name_them() -> None:
     assert found["virtual_memory_bytes"] >= found["resident_memory_bytes"] > 1024 * 1024
     assert found["cpu_seconds_total"] > 0
     assert time.time() - 24 * 3600 < found["start_time_seconds"] < time.time() + 1
+
+
+@linux
+def test_a_low_limit_of_open_files_is_raised() -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (512, hard))
+        process.raise_open_files_limit()
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) == (min(hard, 65_536), hard)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

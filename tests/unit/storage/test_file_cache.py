@@ -42,6 +42,15 @@ def test_clean_idle_files_are_closed_for_new_ones() -> None:
     assert len(cache) == 2
 
 
+def test_more_files_may_be_open_for_appending_than_for_reading() -> None:
+    cache = FileCache(1, appending=3)
+    files = [Active(i, clean=True) for i in range(4)]
+    for file in files:
+        cache.opened_for_append(Token(), file)
+        cache.get(Token(), object)
+    assert [file.open for file in files] == [False, True, True, True] and len(cache) == 3 + 1
+
+
 def test_dirty_files_stay_open_beyond_the_bound() -> None:
     cache = FileCache(1)
     files = [Active(i, clean=False) for i in range(3)]
