@@ -13,7 +13,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, cast
 
-import msgspec
+from msgspec.structs import replace
 
 from flyq.broker.forward_codec import encode_forwarded
 from flyq.broker.forward_split import Answer, Pieces, cut, failed, merge
@@ -101,7 +101,7 @@ class ForwardedFetch:
     async def _read_one(self, broker: int, places: list[int], room: int, share: int) -> Answer:
         owner, request = self._owner, self._request
         if broker == owner.me:
-            return await owner.here(request._replace(message=self._changed(0, share)), places)
+            return await owner.here(replace(request, message=self._changed(0, share)), places)
         if room <= _PRESSED:
             busy = BrokerBusy("too much waits for peers who do not read; retry with backoff")
             return failed(request.api, self._message, places, busy)
@@ -111,7 +111,7 @@ class ForwardedFetch:
             return await owner.there(request, broker, places, body, (), READ_SECONDS)
 
     def _changed(self, max_wait_ms: int, max_bytes: int) -> m.FetchRequest:
-        return msgspec.structs.replace(self._message, max_wait_ms=max_wait_ms, max_bytes=max_bytes)
+        return replace(self._message, max_wait_ms=max_wait_ms, max_bytes=max_bytes)
 
     # -- waiting ------------------------------------------------------------------------------------------
 
@@ -138,7 +138,7 @@ class ForwardedFetch:
     def _wait_one(self, broker: int, places: list[int], message: m.FetchRequest, left: float) -> asyncio.Task[Answer]:
         owner, request = self._owner, self._request
         if broker == owner.me:
-            return asyncio.ensure_future(_as_task(owner.here(request._replace(message=message), places)))
+            return asyncio.ensure_future(_as_task(owner.here(replace(request, message=message), places)))
         number = self._waits[broker] = next(owner.numbers)
         body = encode_forwarded(request, cut(message, places), number=number, wait_only=True)
         asked = owner.there(request, broker, places, body, (), left + WAIT_GRACE_SECONDS)

@@ -14,6 +14,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeAlias, cast
 
+from msgspec.structs import replace
+
 from flyq.broker.forward_codec import decode_forwarded, encode_forwarded
 from flyq.broker.forward_fetch import ForwardedFetch, ForwardedFetches
 from flyq.broker.forward_split import (
@@ -166,7 +168,7 @@ class Forwarding:
         loop = asyncio.get_running_loop()
         done: asyncio.Future[Answer] = loop.create_future()
         try:
-            result = self._handle(request._replace(message=cut(message, places), payload=payload))
+            result = self._handle(replace(request, message=cut(message, places), payload=payload))
         except FlyqError as error:
             done.set_result(failed(request.api, message, places, error))
             return done
@@ -267,7 +269,7 @@ class Forwarding:
         page = cast(m.DescribeLogsResponse, reply.message)
         wanted = cast(m.DescribeLogsRequest, request.message)
         refs = [m.PartitionRef(row.topic_id, row.partition) for row in page.partitions]
-        asked = request._replace(message=m.DescribeLogsRequest([], None, wanted.segments, refs, wanted.details))
+        asked = replace(request, message=m.DescribeLogsRequest([], None, wanted.segments, refs, wanted.details))
         for places, answer in self._start(asked, pieces):
             for at, row in zip(places, (await answer).results, strict=True):
                 row.topic = page.partitions[at].topic

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, TypeAlias, cast
 
-import msgspec
+from msgspec.structs import replace
 
 from flyq.broker.forward_split import cut_payload, joined
 from flyq.broker.offsets_topic import name_of_id, topic_names
@@ -172,7 +172,7 @@ class Guard:
         def whole(reply: Reply) -> Reply:
             given = iter(getattr(reply.message, each.answers))
             merged = [results[at] if at in results else next(given) for at in range(len(items))]
-            return reply._replace(message=msgspec.structs.replace(reply.message, **{each.answers: merged}))
+            return replace(reply, message=replace(reply.message, **{each.answers: merged}))
 
         if not places:
             return Reply(request.api.response(**{each.answers: [results[at] for at in range(len(items))]}))
@@ -184,7 +184,7 @@ class Guard:
             payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
         elif request.api is apis.FETCH:
             changes["max_wait_ms"] = 0  # an error is told at once
-        rest = request._replace(message=msgspec.structs.replace(message, **changes), payload=payload)
+        rest = replace(request, message=replace(message, **changes), payload=payload)
         return _then(handle(rest), whole)
 
     # -- listings -----------------------------------------------------------------------------------------
@@ -197,7 +197,7 @@ class Guard:
             names = list(image.topics) if listing.refused is None else topic_names(image)
             seen = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
             if len(seen) < len(names):
-                request = request._replace(message=msgspec.structs.replace(message, topics=seen))
+                request = replace(request, message=replace(message, topics=seen))
         result = handle(request)
         if message.topics is not None and listing.refused is not None:
             result = _then(result, lambda reply: self._named(peer, reply, listing))
@@ -212,7 +212,7 @@ class Guard:
         for topic in cast(Any, reply.message).topics:
             error = self._refusal(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
             topics.append(topic if error is None else listing.refused(topic.name, error_fields(error)))
-        return reply._replace(message=msgspec.structs.replace(reply.message, topics=topics))
+        return replace(reply, message=replace(reply.message, topics=topics))
 
 
 def _in_scope(peer: Peer, operation: Operation) -> bool:
@@ -225,7 +225,7 @@ def _who(peer: Peer, operation: Operation) -> str:
 
 
 def _emptied(reply: Reply, field: str) -> Reply:
-    return reply._replace(message=msgspec.structs.replace(reply.message, **{field: []}))
+    return replace(reply, message=replace(reply.message, **{field: []}))
 
 
 def _then(result: Result, change: Callable[[Reply], Reply]) -> Result:

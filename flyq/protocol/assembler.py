@@ -13,7 +13,7 @@ bytes beyond what was taken, so that many connections that begin a frame hold li
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import msgspec
 
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB, MAX_METADATA, MAX_PAYLOAD
@@ -28,7 +28,7 @@ _SIP = KIB
 """What a read takes while the budget is crowded: most requests that are not batches, or the start of a batch."""
 
 
-class Frame(NamedTuple):
+class Frame(msgspec.Struct, frozen=True, gc=False):
     """A whole frame. Both views belong to its receiver, who gives `cost` back to the budget when done with it."""
 
     header: FrameHeader

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 import enum
 import struct
-from typing import NamedTuple
 
+import msgspec
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
@@ -44,7 +44,7 @@ class Kind(enum.IntEnum):
     HEARTBEAT = 4
 
 
-class FrameHeader(NamedTuple):
+class FrameHeader(msgspec.Struct, frozen=True, gc=False):
     """The header's fields but magic, version and CRC."""
 
     kind: int

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -57,7 +57,7 @@ class Stages:
         self._at = now
 
 
-class Request(NamedTuple):
+class Request(msgspec.Struct, frozen=True):
     """One request. `payload` belongs to the request: it stays valid and may be written to. `stages`: its time is
     measured; only a few are. `broker`: who is to answer a question about brokers themselves; None = the one that is
     asked."""
@@ -72,7 +72,7 @@ class Request(NamedTuple):
     broker: int | None = None
 
 
-class Reply(NamedTuple):
+class Reply(msgspec.Struct, frozen=True):
     """The answer; the payload's buffers are sent one behind the other without being joined. `settled`: the request's
     own payload is still in use until this future is done, so its bytes count as request memory until then (I18); None =
     it is free now."""

@@ -92,7 +92,7 @@ class BatchHeader(NamedTuple):
 def parse_header(data: Buffer, at: int = 0) -> BatchHeader:
     """The header at `at`. Raises `CorruptBatch` when the bytes are too few."""
     try:
-        return BatchHeader._make(HEADER.unpack_from(data, at))
+        return tuple.__new__(BatchHeader, HEADER.unpack_from(data, at))  # `_make` without its Python
     except struct.error:
         raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, {max(len(data) - at, 0)} are there") from None
 

@@ -40,9 +40,10 @@ def check_produced(data: Buffer, max_batch_bytes: int = MAX_BATCH_BYTES) -> list
                 {"size": size, "limit": max_batch_bytes},
             )
         header = check_batch(data, at, end - at)
-        _check_fields(header, memoryview(data)[at + HEADER_SIZE : at + header.size])
+        following = at + header.size
+        _check_fields(header, memoryview(data)[at + HEADER_SIZE : following])
         found.append((at, header))
-        at += header.size
+        at = following
     return found
 
 

@@ -9,7 +9,9 @@ what came of them is seen in metadata).
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from flyq.metadata.commands import AlterIsr, Command, DropReplica, Resign
 from flyq.metadata.delta import Delta
@@ -36,7 +38,7 @@ MAX_EARLY = 10_000
 _AT_ONCE = float("-inf")
 
 
-class Outputs(NamedTuple):
+class Outputs(msgspec.Struct, frozen=True):
     """What one input led to. `frames` are (peer, frame)."""
 
     frames: list[tuple[int, PeerFrame]]

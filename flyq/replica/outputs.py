@@ -6,7 +6,7 @@ Steps are done in the order in which they are asked for, per partition; `steps.p
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -19,7 +19,7 @@ from flyq.storage.compaction import Prepared
 from flyq.storage.producer_snapshot import Rows
 
 
-class Now(NamedTuple):
+class Now(msgspec.Struct, frozen=True, gc=False):
     """Time as an input. `seconds` counts suspend and never goes back (CLOCK_BOOTTIME); `wall_ms` is since 1970 and may
     jump."""
 

@@ -10,7 +10,9 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from flyq.model.errors import (
     DuplicateSequence,
@@ -32,7 +34,7 @@ ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
 Batches = Sequence[tuple[int, BatchHeader]]
 
 
-class _Queued(NamedTuple):
+class _Queued(msgspec.Struct, frozen=True):
     """A request that could not be appended at once."""
 
     request: Any

@@ -10,7 +10,8 @@ Under `group` and `interval` an append waits while it would take the unflushed b
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+
+import msgspec
 
 from flyq.model.topic_config import TopicConfig
 
@@ -18,7 +19,7 @@ MAX_MARKS = 256
 """Appends that are remembered one by one; further ones are merged, which counts their bytes as unflushed longer."""
 
 
-class _Mark(NamedTuple):
+class _Mark(msgspec.Struct, frozen=True, gc=False):
     """The log ended at `end_offset` after `total_bytes` had been appended, at `time` (s)."""
 
     end_offset: int

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.broker.admin_calls import noted
 from flyq.broker.guards import Guards
@@ -104,7 +105,7 @@ async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
     rig.guards.denied(recover, NotAuthorized("User:ann may not cluster_action cluster"))
     events = RecentEvents(ManualClock().wall_ms)
     topics = [m.NewTopic(f"t{number}") for number in range(8)]
-    create = recover._replace(api=apis.CREATE_TOPICS, message=m.CreateTopicsRequest(topics))
+    create = replace(recover, api=apis.CREATE_TOPICS, message=m.CreateTopicsRequest(topics))
     for request in (recover, create):
         done = Reply(m.TopicsResponse([]))
         noted(request.api, lambda _, done=done: done, events, lambda: rig.image, rig.guards.change)(request)  # type: ignore[misc]

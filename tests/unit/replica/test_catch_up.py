@@ -15,6 +15,7 @@ from flyq.replica import links
 from flyq.replica.fleet import Fleet
 from flyq.replica.links import CATCH_UP_BYTES, ROOM_SECONDS, TURN_SECONDS, Link
 from flyq.replica.messages import GAP, PartitionPush, PeerFrame, pushed_batches
+from flyq.replica.outputs import Now
 from flyq.replica.progress import RESEND_SECONDS
 from flyq.replica.steps import perform
 from flyq.storage.producer_snapshot import decode_snapshot
@@ -217,7 +218,7 @@ def test_a_follower_that_is_gone_is_looked_after_only_now_and_then(monkeypatch: 
     for _ in range(400):
         for partition, step in fleet.take(bench.now).steps:
             fleet.step_done(partition, step, perform(bench.log, bench.manager, step, 0), bench.now)
-        bench.now = bench.now._replace(seconds=bench.now.seconds + 0.025)
+        bench.now = Now(bench.now.seconds + 0.025, bench.now.wall_ms)
         fleet.tick(bench.now)
     assert 10 / RESEND_SECONDS <= len(looks) <= 3 * 10 / RESEND_SECONDS
 
