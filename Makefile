@@ -9,7 +9,7 @@
 #   make chaos            three real brokers under load and seeded faults, all history judged   MINUTES=10 SEED=
 #   make powercut         the whole cluster loses its power, again and again   CUTS=50
 #   make corrupt          damaged files on one broker of three, again and again   ROUNDS=50
-#   make bench            figures of FlyQ and of other systems into bench/results/latest.json
+#   make bench            figures of FlyQ and of other systems, one node and three, into bench/results/latest.json and docs/
 #   make bench-compare    the same benchmarks on two versions, in turns   BASE=commit HEAD=commit RUNS=10 ARGS="-k fetch"
 #   make failover         how long nothing is acknowledged when a leader goes away   RUNS=200
 #   make soak             an hour at half of full load: does anything grow, is every record there once?   MINUTES=60
@@ -76,7 +76,8 @@ corrupt: $(VENV)/.installed-test
 	$(PY) -m tests.chaos corrupt --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 bench: $(VENV)/.installed-test
-	$(PY) -m bench --others $(ARGS)
+	$(PY) -m bench --others --nodes both $(ARGS)
+	$(if $(ARGS),,$(PY) -m bench --markdown)
 
 bench-compare: $(VENV)/.installed-test
 	$(PY) -m bench.compare_commits $(BASE) $(if $(HEAD),--head $(HEAD)) $(if $(RUNS),--runs $(RUNS)) $(ARGS)

@@ -10,18 +10,15 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from bench.rows import OWN, Document, Row
+from bench.rows import OWN, Row
 from bench.systems import OTHERS
-from bench.table import markdown_table, number
+from bench.table import number, system_name
 
-BEGIN = "<!-- results beside others: written by python -m bench --markdown -->"
-CLUSTER_BEGIN = "<!-- results of clusters beside others: written by python -m bench --nodes 3 --markdown -->"
 HEAD = (
     "workload", "metric", "durability", "system", "setting", "client",
     "median", "min - max", "FlyQ", "min - max", "FlyQ / it",
 )  # fmt: skip
 NUMBERS = {6, 7, 8, 9, 10}
-CHARTED = ("records/s", "p99", "ms", "MiB", "us")
 STRENGTH = ("-", "memory", "os", "interval", "fsync")
 """Durabilities, each promising more than the one before."""
 MANY = re.compile(r"\d+ (partitions|connections)")
@@ -67,8 +64,8 @@ def comparison(rows: Sequence[Row]) -> list[tuple[str, ...]]:
         setting = OTHERS[row.system].settings.get(row.durability, "default")
         lines.append(
             (
-                row.workload, row.metric, durability, row.system, setting, row.client, number(row.median), spread(row),
-                number(own.median), spread(own), f"{own.median / row.median:.2f}",
+                row.workload, row.metric, durability, system_name(row), setting, row.client, number(row.median),
+                spread(row), number(own.median), spread(own), f"{own.median / row.median:.2f}",
             )
         )  # fmt: skip
     return lines
@@ -77,42 +74,3 @@ def comparison(rows: Sequence[Row]) -> list[tuple[str, ...]]:
 def spread(row: Row) -> str:
     """The lowest and the highest."""
     return f"{number(row.min)} - {number(row.max)}"
-
-
-def markdown(document: Document) -> str:
-    """The lines as a Markdown table, with a chart for every workload; empty without other systems."""
-    lines = comparison(document.rows)
-    if not lines:
-        return ""
-    systems = {*OTHERS} | {client.name for kind in OTHERS.values() for client in kind.clients}
-    versions = ", ".join(f"{name} {version}" for name, version in document.versions.items() if name in systems)
-    charts = [chart(document.rows, *what) for what in dict.fromkeys((r.workload, r.metric) for r in document.rows)]
-    said = f"Measured {document.machine['when']} with {versions}."
-    return "\n\n".join((said, *filter(None, charts), markdown_table(HEAD, lines, NUMBERS)))
-
-
-def chart(rows: Sequence[Row], workload: str, metric: str) -> str:
-    """One figure of every system in a workload, as a Mermaid chart; empty when it has no other system."""
-    bars = [
-        row
-        for row in rows
-        if (row.workload, row.metric) == (workload, metric) and row.system != "limit" and row.client != "client"
-    ]
-    if metric not in CHARTED or all(row.system == "flyq" for row in bars):
-        return ""
-    unit = bars[0].unit
-    figure = unit if metric in (unit, "us") else f"{metric} {unit}"
-    names = ", ".join(f'"{label(row)}"' for row in bars)
-    values = ", ".join(number(row.median).replace(",", "") for row in bars)
-    return f"""```mermaid
-xychart-beta horizontal
-    title "{workload}, {figure}"
-    x-axis [{names}]
-    bar [{values}]
-```"""
-
-
-def label(row: Row) -> str:
-    """What a bar is called. Clients of other systems go by names of their own."""
-    system = "flyq " if row.system == "flyq" else ""
-    return f"{system}{row.client} {row.durability}".removesuffix(" -")

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
-from bench.__main__ import chosen_workloads
+from bench.__main__ import stages
 from bench.micro_turns import compare_micro
 from bench.rows import BadResults, Row, parse_document
 from bench.sides import CannotCompare, Side, make_side
@@ -102,7 +102,7 @@ def compare(given: argparse.Namespace) -> int:
     """Returns the exit status: 1 when there was nothing to compare."""
     lines: list[tuple[str, ...]] = []
     left_out: list[str] = []
-    workloads = chosen_workloads(given.workloads) if given.workloads else []
+    workloads = [stage.workload for stage in stages(given.workloads, (1,), "off")] if given.workloads else []
     with tempfile.TemporaryDirectory(prefix="flyq-commits-", ignore_cleanup_errors=True) as folder:
         root = Path(folder).resolve()
         sides = make_side(root / "base", given.base), make_side(root / "head", given.head)

@@ -22,7 +22,7 @@ from bench.options import Stop
 from bench.process import Child
 
 WINDOW = 8
-"""Messages under way at once, as many as lists of records in the FlyQ rows."""
+"""Messages under way at once, unless a workload has another number for FlyQ."""
 
 
 @asynccontextmanager
@@ -115,16 +115,16 @@ def receive_all(connection: socket.socket, length: int) -> float:
     return time.perf_counter() - begin
 
 
-def append_messages(folder: Path, message: bytes, records: int, stop: Stop, *, fsync: bool) -> None:
+def append_messages(folder: Path, message: bytes, records: int, stop: Stop, window: int, *, fsync: bool) -> None:
     """Append in this process until `stop`. With `fsync` a thread forces all to disk that was written by then, again
-    and again; at most `WINDOW` messages wait for it."""
+    and again; at most `window` messages wait for it."""
     with new_file(folder) as file:
         if not fsync:
             stop.start()
             while stop.take(records):
                 os.writev(file, [message])
             return
-        room = threading.Semaphore(WINDOW)
+        room = threading.Semaphore(window)
         covered = 0
 
         def on_disk(count: int) -> None:

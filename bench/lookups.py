@@ -18,10 +18,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.__main__ import loop_factory
 from bench.flyq_server import FlyqServer
 from bench.payload import value_lists
 from bench.stats import percentile
+from flyq.cli.runtime import loop_factory
 from flyq.client.api import Client, connect
 from flyq.model.errors import FlyqError
 from flyq.protocol.index_messages import OFFSETS_AND_TIMES, IndexInfo

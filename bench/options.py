@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from bench.flyq_server import SharedServer
+    from bench.systems.system import KeptSystems
 
 GIB = 1 << 30
 
@@ -17,10 +18,10 @@ class Options(NamedTuple):
     """`seconds` bounds a throughput run, `records` (0 = the workload's own number) a latency run and, if given, a
     throughput run too. `folder` is where brokers and limits put their files: the disk that is measured. `peer_tls` says
     how the brokers of a cluster talk to each other. `shared`: the broker of those workloads that need none of
-    their own."""
+    their own; `kept`: the same of other systems."""
 
     folder: Path
-    runs: int = 5
+    runs: int = 3
     seconds: float = 1.0
     records: int = 0
     partitions: int = 6
@@ -32,6 +33,7 @@ class Options(NamedTuple):
     nodes: int = 1
     peer_tls: bool = False
     shared: SharedServer | None = None
+    kept: KeptSystems | None = None
 
     def client(self, name: str) -> str:
         """How a row calls a client of the brokers that are measured."""
@@ -50,7 +52,7 @@ class Stop:
     """When a throughput run has sent enough: after `seconds`, or a number of bytes that bounds the disk used."""
 
     def __init__(self, options: Options, value_size: int) -> None:
-        self.limit = options.records or max(int(GIB / value_size * max(options.seconds, 0.1)), 1)
+        self.limit = options.records or max(int(GIB / options.nodes / value_size * max(options.seconds, 0.1)), 1)
         self.seconds = 3600.0 if options.records else options.seconds
         self.clock: Callable[[], float] = time.perf_counter
         self.begin = 0.0

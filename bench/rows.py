@@ -10,19 +10,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-WORKLOADS = (
+ON_KEPT_BROKERS = (
     "produce-100B", "produce-1KiB", "produce-16KiB", "consume-100B", "consume-1KiB", "consume-16KiB",
-    "latency-produce", "latency-end-to-end", "paced-produce", "paced-end-to-end", "partitions", "connections",
-    "start", "memory-idle", "memory-loaded", "cpu-produce", "cpu-consume", "cpu-produce-16KiB", "log-size", "outage",
-    "recovery", "threads-100B", "broker-16KiB", "broker-1MiB",
+    "paced-produce", "paced-end-to-end", "cpu-produce", "cpu-consume", "connections", "partitions",
 )  # fmt: skip
+"""Workloads through which the brokers of other systems run on."""
+_OF_ANY_SIZE = (
+    *ON_KEPT_BROKERS, "start", "memory-idle", "memory-loaded", "outage", "latency-produce", "latency-end-to-end",
+    "cpu-produce-16KiB",
+)  # fmt: skip
+WORKLOADS = (*_OF_ANY_SIZE, "log-size", "recovery", "threads-100B", "broker-16KiB", "broker-1MiB")
 """Of one broker."""
-CLUSTER_WORKLOADS = (
-    "produce-100B", "produce-1KiB", "produce-16KiB", "consume-100B", "consume-1KiB", "consume-16KiB",
-    "latency-produce", "latency-end-to-end", "paced-produce", "paced-end-to-end", "partitions", "connections",
-    "start", "memory-idle", "memory-loaded", "cpu-produce", "cpu-consume", "cpu-produce-16KiB", "outage",
-    "memory-partitions", "topics-create", "topics-start", "cpu-idle",
-)  # fmt: skip
+CLUSTER_WORKLOADS = (*_OF_ANY_SIZE, "memory-partitions", "topics-create", "topics-start", "cpu-idle")
 """Of several (`--nodes`)."""
 OWN = ("flyq", "limit")
 OTHERS = ("kafka", "nats", "rabbitmq-streams", "redis")
@@ -80,6 +79,11 @@ class Row(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     min: float
     max: float
     runs: int
+
+    @property
+    def key(self) -> Key:
+        """The case that it is of."""
+        return Key(self.workload, self.system, self.client, self.nodes, self.acks, self.durability)
 
 
 class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -140,7 +144,7 @@ def check_document(document: Document) -> None:
     seen = set()
     for row in document.rows:
         check_row(row)
-        what = (row.workload, row.system, row.client, row.nodes, row.acks, row.durability, row.metric, row.unit)
+        what = (*row.key, row.metric, row.unit)
         if what in seen:
             raise BadResults(f"two rows say {what}")
         seen.add(what)
@@ -166,7 +170,7 @@ def write_document(path: Path, document: Document) -> None:
 def find(document: Document, **wanted: Any) -> Mapping[tuple[Any, ...], Row]:
     """Rows with these fields, by all that identifies them."""
     return {
-        (row.workload, row.system, row.client, row.nodes, row.acks, row.durability, row.metric): row
+        (*row.key, row.metric): row
         for row in document.rows
         if all(getattr(row, name) == value for name, value in wanted.items())
     }

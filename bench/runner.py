@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import gc
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import NamedTuple
 
 from bench.options import Options
 from bench.rows import Figure, Key, Row, make_rows
+
+LEFT_OUT = " is left out: "
+"""In a line of progress, between what and why."""
 
 
 class Unavailable(Exception):
@@ -41,9 +44,9 @@ Progress = Callable[[str], None]
 
 
 async def run_workload(
-    workload: str, providers: Sequence[Provider], options: Options, progress: Progress
+    workload: str, providers: Sequence[Provider], options: Options, progress: Progress, done: Container[Key] = ()
 ) -> AsyncIterator[Row]:
-    """Measure a workload; rows come when all its repetitions are done."""
+    """Measure a workload, but for the cases that are `done`; rows come when all its repetitions are done."""
     os.sync()  # the files of the workload before are gone: let the disk finish with them
     async with AsyncExitStack() as stack:
         cases: list[Case] = []
@@ -53,7 +56,8 @@ async def run_workload(
             try:
                 cases += await stack.enter_async_context(provider.cases(options))
             except Unavailable as reason:
-                progress(f"{workload}: {provider.system} is left out: {reason}")
+                progress(f"{workload} x{options.nodes}: {provider.system}{LEFT_OUT}{reason}")
+        cases = [case for case in cases if case.key not in done]
         found = await interleave(cases, options.runs, progress, warm_up=not options.quick)
     for case, repetitions in zip(cases, found, strict=True):
         for row in make_rows(case.key, repetitions):
@@ -75,7 +79,8 @@ async def interleave(
             try:
                 figures = await _once(case, f"{run}/{runs}" if run > 0 else "warm-up", progress)
             except Unavailable as reason:
-                progress(f"{case.key.workload}: {case.key.system} {case.key.client} is left out: {reason}")
+                key = case.key
+                progress(f"{key.workload} x{key.nodes} {key.durability}: {key.system} {key.client}{LEFT_OUT}{reason}")
                 left_out.add(at)
                 found[at].clear()
             else:

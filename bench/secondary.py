@@ -19,8 +19,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.__main__ import loop_factory
 from bench.flyq_server import FlyqServer
+from flyq.cli.runtime import loop_factory
 from flyq.client.api import Client, connect
 from flyq.model.errors import FlyqError
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from bench.__main__ import loop_factory
 from bench.micro.material import PLAIN, batch_of
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.cli.runtime import loop_factory
 from flyq.client.api import connect
 from flyq.host.filesystem import Buffer
 from flyq.net.server import ServerConnection

@@ -14,6 +14,8 @@ from bench.options import Stop
 from bench.systems.system import Client, Done, Send, Topic, Write
 
 _POLL = 0.1
+READ = 1000
+"""Records that a call asks for. It waits for all of them, so the last one asks for no more than are left."""
 
 
 class ConfluentClient(Client):
@@ -61,9 +63,9 @@ class ConfluentClient(Client):
         while stop.take(len(batches[0])):
             left = batches[turn % len(batches)]
             while left:
-                # a full buffer refuses the rest of a list, and marks what it has refused
+                # a full buffer refuses the rest of a list, and marks it; the marks must go, lists are sent again
                 taken = producer.produce_batch(topic.name, left, partition=turn % topic.partitions)
-                left = [{"value": one["value"]} for one in left if "_error" in one] if taken < len(left) else []
+                left = [one for one in left if one.pop("_error", None) is not None] if taken < len(left) else []
                 producer.poll(0.001 if left else 0)
             turn += 1
 
@@ -76,7 +78,7 @@ class ConfluentClient(Client):
             stop.start()
             consumer.assign(partitions)
             while last is None or stop.more():
-                if messages := consumer.consume(num_messages=10_000, timeout=_POLL):
+                if messages := consumer.consume(num_messages=min(READ, stop.limit - stop.sent), timeout=_POLL):
                     stop.sent += len(messages)
                     last = messages[-1].value()
             return stop.elapsed(), last
@@ -88,6 +90,8 @@ class ConfluentClient(Client):
         settings = {
             "bootstrap.servers": ",".join(topic.addresses),
             "acks": "all",
+            "linger.ms": 0,  # these two are librdkafka's advice for low latency
+            "socket.nagle.disable": True,
             "reconnect.backoff.max.ms": 100,  # else up to 10 s until it tries a broker again that was gone
             "log_level": 0,
         }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import uuid
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -53,7 +53,7 @@ class Kafka(System):
 
     name = "kafka"
     clients = (ConfluentClient(), AiokafkaClient())
-    warm_up = 4  # Java compiles what runs often, and is ten times as fast then
+    cold_runs = 10  # Java compiles what runs often, and is ten times as fast then
     settings: Mapping[str, str] = {"os": "default", "fsync": "flush.messages=1"}
 
     @classmethod
@@ -71,7 +71,7 @@ class Kafka(System):
         ports = free_ports(2 * self.nodes)
         pairs = list(zip(ports[::2], ports[1::2], strict=True))
         self.addresses = tuple(f"127.0.0.1:{port}" for port, _ in pairs)
-        cluster = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+        cluster = base64.urlsafe_b64encode(b"\0" + os.urandom(15)).decode().rstrip("=")  # never begins with a dash
         for node in range(self.nodes):
             config = self.folder / f"{node}.properties"
             config.write_text(server_properties(node, pairs, self.folder / str(node)))

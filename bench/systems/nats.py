@@ -73,11 +73,12 @@ class NatsClient(Client):
 
         async def read(subscription: Any) -> None:
             nonlocal seconds, last
-            count = 100
-            while stop.more():
+            count, left = 100, (await subscription.consumer_info()).num_pending
+            while left and stop.more():
                 with contextlib.suppress(NothingThere):
                     # what is asked for comes, also when nobody waits for it any more
-                    if messages := await subscription.fetch(count, timeout=1):
+                    if messages := await subscription.fetch(min(count, left), timeout=1):
+                        left -= len(messages)
                         stop.sent += len(messages)
                         seconds, last = stop.elapsed(), messages[-1].data
                         count = min(FETCH, max(1, FETCH_BYTES // len(last)))

@@ -50,6 +50,9 @@ def need_program(name: str, package: str) -> str:
 def need_clients() -> None:
     """This process can import the clients of all systems. FlyQ's own packages go first: theirs come last on the path,
     and processes that are started do not see them."""
+    from flyq.host.process import raise_open_files_limit  # not above: bench-compare runs this on older versions
+
+    raise_open_files_limit()  # 200 clients of librdkafka take more than the usual 1,024
 
     def fetch(folder: Path) -> None:
         run([sys.executable, "-m", "venv", str(folder)], folder)

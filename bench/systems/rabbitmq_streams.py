@@ -83,6 +83,8 @@ class RstreamClient(Client):
 
         names, turn, fit = topic.streams, 0, FRAME // len(lists[0][0])
         async with producer_of(topic.addresses) as producer:
+            for name in names:  # else the first list for each stream waits for its connection; no public call does it
+                await producer._get_or_create_publisher(name)
             stop.start()
             while stop.take(len(lists[0])):
                 values = lists[turn % len(lists)]

@@ -13,7 +13,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
@@ -119,8 +119,8 @@ class System(ABC):
     clients: ClassVar[Sequence[Client]]
     settings: ClassVar[Mapping[str, str]]
     """Durability -> what has to be set for it; the first is the system's own default."""
-    warm_up: ClassVar[int] = 1
-    """Runs that are not counted, of each case."""
+    cold_runs: ClassVar[int] = 1
+    """Runs of a kind of work until new brokers are as fast at it as they get."""
     settle_seconds: ClassVar[float] = 0.0
     """So long it needs after a topic is made until it can find it again after a crash."""
     no_cluster: ClassVar[str] = ""
@@ -136,6 +136,7 @@ class System(ABC):
         self.addresses: tuple[str, ...] = ()
         self._children: dict[int, Child] = {}
         self._topics = 0
+        self._warm: set[str] = set()
 
     @classmethod
     @abstractmethod
@@ -167,6 +168,12 @@ class System(ABC):
         """The broker that leads partition 0; the only one where there is one."""
 
     # -- what is the same for all ------------------------------------------------------------------------------
+
+    def warm_up(self, work: str) -> int:
+        """Runs of a case that are not counted. The first case of each kind of `work` warms the brokers up for all."""
+        runs = 1 if work in self._warm else self.cold_runs
+        self._warm.add(work)
+        return runs
 
     async def start(self) -> None:
         """Execute all brokers and wait until they listen."""
@@ -264,3 +271,24 @@ async def running(kind: type[System], options: Options, durability: str = "") ->
     async with prepared(kind, options, durability) as system:
         await system.start()
         yield system
+
+
+class KeptSystems:
+    """Brokers that run on from one workload to the next: three of Kafka take 20 s to start, and longer to get warm."""
+
+    def __init__(self) -> None:
+        self._stack = AsyncExitStack()
+        self._running: dict[tuple[str, int, str], System] = {}
+
+    async def get(self, kind: type[System], options: Options, durability: str) -> System:
+        """Brokers that offer this durability, started if need be. Raises `Unavailable`."""
+        own = durability if kind.apart else ""
+        key = kind.name, options.nodes, own
+        if key not in self._running:
+            self._running[key] = await self._stack.enter_async_context(running(kind, options, own))
+        return self._running[key]
+
+    async def aclose(self) -> None:
+        """End all; the next `get` starts new ones."""
+        self._running.clear()
+        await self._stack.aclose()

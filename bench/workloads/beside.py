@@ -8,7 +8,7 @@ import asyncio
 import functools
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import TypeVar
 
 from bench.options import Options, Stop
@@ -24,10 +24,13 @@ from bench.workloads.produce import CPU_RECORDS
 
 Found = TypeVar("Found")
 
-PATIENCE = 5
+PATIENCE = 2
 """Times as long as a run a reader may take, to get the records that FlyQ's consumers read; then it has read fewer."""
 
-FILL = 10
+HUNG_SECONDS = 120
+"""A case that takes longer is given up."""
+
+FILL = 5
 """The same for who fills a topic that is read."""
 
 
@@ -38,12 +41,26 @@ async def produce(system: System, topic: Topic, client: Client, api: str, shape:
     return seconds
 
 
+async def produce_anew(
+    system: System, durability: str, client: Client, api: str, shape: Shape, partitions: int
+) -> Sequence[Figure]:
+    """One run on a new topic. Each partition gets a record before the clock starts, as FlyQ's do."""
+    stop = Stop(system.options, shape.value)
+    async with system.topic(partitions, durability) as topic:
+        one_each = Stop(system.options._replace(records=partitions), 1)
+        await client.produce(client.writes[-1], topic, [[b"first"]], one_each)
+        seconds = await client.produce(api, topic, value_lists(shape.value, shape.records), stop)
+        await system.check_count(topic, partitions + stop.sent)
+    return throughput(stop.sent, shape.value, seconds)
+
+
 def attempt(work: Callable[[], Awaitable[Found]]) -> Callable[[], Awaitable[Found]]:
     """Another system's trouble must not end the run: the case is left out, with what went wrong."""
 
     async def run() -> Found:
         try:
-            return await work()
+            async with asyncio.timeout(HUNG_SECONDS):
+                return await work()
         except Unavailable:
             raise
         except Exception as error:
@@ -55,34 +72,23 @@ def attempt(work: Callable[[], Awaitable[Found]]) -> Callable[[], Awaitable[Foun
 @asynccontextmanager
 async def produce_cases(kind: type[System], options: Options, shape: Shape) -> AsyncIterator[list[Case]]:
     """Every way to write, under every durability that the system has."""
-
-    async def once(system: System, durability: str, client: Client, api: str) -> Sequence[Figure]:
-        stop = Stop(options, shape.value)
-        async with system.topic(options.partitions, durability) as topic:
-            seconds = await produce(system, topic, client, api, shape, stop)
-        return throughput(stop.sent, shape.value, seconds)
-
-    async with brokers(kind, options) as systems:
-        yield [
-            Case(
-                Key(f"produce-{shape.name}", kind.name, f"{client.name} {api}", options.nodes, "all", durability),
-                attempt(functools.partial(once, system, durability, client, api)),
-                kind.warm_up,
-            )
-            for durability, system in systems.items()
-            for client in clients_of(kind, options)
-            for api in client.writes
-        ]
+    systems = await brokers(kind, options)
+    yield [
+        Case(
+            Key(f"produce-{shape.name}", kind.name, f"{client.name} {api}", options.nodes, "all", durability),
+            attempt(functools.partial(produce_anew, system, durability, client, api, shape, options.partitions)),
+            system.warm_up("produce"),
+        )
+        for durability, system in systems.items()
+        for client in clients_of(kind, options)
+        for api in client.writes
+    ]
 
 
-@asynccontextmanager
-async def brokers(kind: type[System], options: Options) -> AsyncIterator[dict[str, System]]:
+async def brokers(kind: type[System], options: Options) -> dict[str, System]:
     """By durability: the same for all, or one for each where it is a setting of the whole broker."""
-    async with AsyncExitStack() as stack:
-        if kind.apart:
-            yield {each: await stack.enter_async_context(running(kind, options, each)) for each in kind.settings}
-        else:
-            yield dict.fromkeys(kind.settings, await stack.enter_async_context(running(kind, options)))
+    assert options.kept is not None
+    return {each: await options.kept.get(kind, options, each) for each in kind.settings}
 
 
 @asynccontextmanager
@@ -90,7 +96,8 @@ async def filled(kind: type[System], options: Options, shape: Shape) -> AsyncIte
     """Brokers, a topic and its number of records: as many as FlyQ's consumers read, or what a slow writer gets done."""
     writer = kind.clients[0]
     records = -(-options.scaled(RECORDS[shape.name], shape.records) // shape.records) * shape.records
-    async with running(kind, options) as system, system.topic(options.partitions) as topic:
+    system = (await brokers(kind, options))[default(kind)]
+    async with system.topic(options.partitions) as topic:
         stop = Stop(options._replace(records=records), shape.value)
         stop.seconds = FILL * options.seconds
         await produce(system, topic, writer, writer.writes[0], shape, stop)
@@ -110,7 +117,7 @@ async def read(topic: Topic, client: Client, options: Options, shape: Shape, tot
 @asynccontextmanager
 async def consume_cases(kind: type[System], options: Options, shape: Shape) -> AsyncIterator[list[Case]]:
     """All clients read the same topic, which lies in the page cache."""
-    async with filled(kind, options, shape) as (_, topic, total):
+    async with filled(kind, options, shape) as (system, topic, total):
 
         async def once(client: Client) -> Sequence[Figure]:
             count, seconds = await read(topic, client, options, shape, total)
@@ -120,7 +127,7 @@ async def consume_cases(kind: type[System], options: Options, shape: Shape) -> A
             Case(
                 Key(f"consume-{shape.name}", kind.name, f"{client.name} {client.reads}", options.nodes),
                 attempt(functools.partial(once, client)),
-                kind.warm_up,
+                system.warm_up("consume"),
             )
             for client in clients_of(kind, options)
         ]
@@ -150,7 +157,7 @@ async def cpu_consume_cases(kind: type[System], options: Options) -> AsyncIterat
             return [us_per_mb(system.cpu_seconds() - before, count, shape)]
 
         key = Key("cpu-consume", kind.name, broker_of(client, options), options.nodes)
-        yield [Case(key, attempt(once), kind.warm_up)]
+        yield [Case(key, attempt(once), system.warm_up("consume"))]
 
 
 @asynccontextmanager
@@ -168,15 +175,15 @@ async def cpu_produce_cases(kind: type[System], options: Options) -> AsyncIterat
             await system.check_count(topic, stop.sent)
         return [us_per_mb(spent, stop.sent, shape)]
 
-    async with brokers(kind, options) as systems:
-        yield [
-            Case(
-                Key("cpu-produce", kind.name, broker_of(client, options), options.nodes, "all", durability),
-                attempt(functools.partial(once, system, durability)),
-                kind.warm_up,
-            )
-            for durability, system in systems.items()
-        ]
+    systems = await brokers(kind, options)
+    yield [
+        Case(
+            Key("cpu-produce", kind.name, broker_of(client, options), options.nodes, "all", durability),
+            attempt(functools.partial(once, system, durability)),
+            system.warm_up("produce"),
+        )
+        for durability, system in systems.items()
+    ]
 
 
 @asynccontextmanager
@@ -189,16 +196,16 @@ async def paced_cases(kind: type[System], options: Options, reads: bool) -> Asyn
             return await paced(client.sender(topic), receive, options)
 
     workload = "paced-end-to-end" if reads else "paced-produce"
-    async with brokers(kind, options) as systems:
-        yield [
-            Case(
-                Key(workload, kind.name, client.name, options.nodes, "all", durability),
-                attempt(functools.partial(once, system, durability, client)),
-                kind.warm_up,
-            )
-            for durability, system in systems.items()
-            for client in clients_of(kind, options)
-        ]
+    systems = await brokers(kind, options)
+    yield [
+        Case(
+            Key(workload, kind.name, client.name, options.nodes, "all", durability),
+            attempt(functools.partial(once, system, durability, client)),
+            system.warm_up("small requests"),
+        )
+        for durability, system in systems.items()
+        for client in clients_of(kind, options)
+    ]
 
 
 async def first_record(system: System, client: Client) -> None:
@@ -224,7 +231,8 @@ async def start_cases(kind: type[System], options: Options) -> AsyncIterator[lis
             await first_record(system, kind.clients[0])
             return [Figure("ms", (time.perf_counter() - begin) * 1000)]
 
-    yield [Case(Key("start", kind.name, kind.clients[0].name, options.nodes, "all", default(kind)), attempt(once))]
+    key = Key("start", kind.name, kind.clients[0].name, options.nodes, "all", default(kind))
+    yield [Case(key, attempt(once), warm_up=0)]
 
 
 @asynccontextmanager

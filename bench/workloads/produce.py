@@ -25,8 +25,9 @@ from flyq.client.api import connect
 from flyq.client.producer import Producer
 from flyq.model.errors import BufferFull, FlyqError
 
-CONCURRENCY = 8
-"""`send_many` calls under way at once: a task each, as many as keep the connection busy."""
+CONCURRENCY = 50
+"""`send_many` calls under way at once, a task each. At most 50,000 records wait for their acknowledgement, as with
+rstream; confluent-kafka lets 100,000 wait."""
 
 CPU_RECORDS = 500_000
 """Of a run of one second: enough that the kernel's 10 ms do not matter."""
@@ -72,13 +73,14 @@ async def produce(address: str, topic: Topic, shape: Shape, api: str, stop: Stop
     """Seconds until all that `stop` let pass was acknowledged. It must be there, too."""
     async with (
         connect(address, client_id="bench") as client,
-        client.producer(acks="all", batch_size=shape.batch_size) as producer,
+        client.producer() as producer,
     ):
         lists = value_lists(shape.value, shape.records)
-        await producer.send_and_wait(topic.name, lists[0][0])  # connections and leaders are known from here on
+        # from here on connections stand, and no partition is new: its first append writes its leader epoch down
+        await asyncio.gather(*(producer.send_and_wait(topic.name, b"", partition=at) for at in range(topic.partitions)))
         await APIS[api](producer, topic.name, lists, stop)
         seconds = stop.elapsed()
-    await check_count(topic, stop.sent + 1)
+    await check_count(topic, stop.sent + topic.partitions)
     return seconds
 
 
@@ -142,17 +144,17 @@ async def cpu_cases(options: Options) -> AsyncIterator[list[Case]]:
 
 
 async def limit_once(shape: Shape, way: str, durability: str, options: Options) -> Sequence[Figure]:
-    """One run of a limit case. Messages have the size of FlyQ's batches."""
+    """One run of a limit case. Messages have the size of one list as a batch."""
     message = b"".join(value_lists(shape.value, shape.records)[0]).ljust(shape.wire_size, b"\0")
     stop = Stop(options, shape.value)
     if way == "append":
-        append_messages(options.folder, message, shape.records, stop, fsync=durability == "fsync")
+        append_messages(options.folder, message, shape.records, stop, CONCURRENCY, fsync=durability == "fsync")
     elif way == "crc32c":
         checksum_messages(message, shape.records, stop)
     else:
         mode = "sink" if way == "loopback" else "append-fsync" if durability == "fsync" else "append"
         async with (far_end_of_three if way == TO_TWO else far_end)(mode, len(message), options.folder) as connection:
-            send_messages(connection, message, shape.records, stop)
+            send_messages(connection, message, shape.records, stop, CONCURRENCY)
             return throughput(stop.sent, shape.value, stop.elapsed())
     return throughput(stop.sent, shape.value, stop.elapsed())
 

@@ -51,9 +51,9 @@ async def new_topic(client: Client, partitions: int, durability: str) -> AsyncIt
 
 
 async def fill(client: Client, topic: Topic, shape: Shape, count: int) -> int:
-    """Put at least `count` records into a topic, in whole batches. Returns how many."""
+    """Put at least `count` records into a topic, in whole lists. Returns how many."""
     lists = value_lists(shape.value, shape.records)
-    async with client.producer(acks="all", batch_size=shape.batch_size) as producer:
+    async with client.producer() as producer:
         total = 0
         while total < count:
             results = await producer.send_many(topic.name, lists[total // shape.records % len(lists)])

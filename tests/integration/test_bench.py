@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
+from bench.__main__ import WITH_TLS_TOO, stages
 from bench.options import Options
 from bench.rows import (
     CLUSTER_WORKLOADS,
@@ -27,7 +28,6 @@ from bench.rows import (
 )
 from bench.runner import Case, Provider, Unavailable, interleave, run_workload
 from bench.stats import latency, percentile
-from bench.table import BEGIN, CLUSTER_BEGIN, END, markdown, replace_results
 
 ROOT = Path(__file__).parents[2]
 
@@ -209,27 +209,21 @@ async def test_a_system_that_cannot_be_had_is_left_out_with_a_reason(tmp_path: P
     assert "kafka is left out: no Java here" in said[0]
 
 
-def test_results_go_into_their_place_in_the_documentation(tmp_path: Path) -> None:
-    row = Row(*KEY, "records/s", "records/s", 1_234_567.0, 1.0, 2e6, 5)
-    machine = {
-        "when": "now", "cores": 2, "cpu": "x", "memory_mib": 1, "system": "y", "filesystem": "z",
-        "fdatasync_ms": 1.0, "load_before": 0.1,
-    }  # fmt: skip
-    data = {"machine": machine, "versions": {"flyq": "1"}, "command": "python -m bench", "rows": [row]}
-    text = markdown(parse_document(msgspec.json.encode(data)))
-    assert "| produce-100B | flyq | send_many | all | os | records/s | 1,234,567 |" in text
-    page = tmp_path / "page.md"
-    page.write_text(f"before\n{BEGIN}\nold\n{END}\nafter\n")
-    replace_results(page, text)
-    assert page.read_text() == f"before\n{BEGIN}\n\n{text}\n\n{END}\nafter\n"
-    page.write_text("no place")
-    with pytest.raises(BadResults):
-        replace_results(page, text)
+async def test_a_limit_that_was_measured_beside_one_broker_is_not_measured_again(tmp_path: Path) -> None:
+    log: list[str] = []
+    providers = [Provider("start", "flyq", lambda options: Cases(log))]
+    rows = run_workload("start", providers, Options(tmp_path), log.append, {Key("start", "flyq", "A")})
+    assert [row async for row in rows] == [] and log == ["end"]
 
 
-def test_the_documentation_has_a_place_for_results() -> None:
-    page = (ROOT / "docs" / "benchmarks.md").read_text()
-    for mark in (BEGIN, CLUSTER_BEGIN):
-        assert END in page[page.index(mark) :]
+def test_a_whole_run_has_one_broker_then_three() -> None:
+    whole = stages((), (1, 3), "both")
+    assert [stage.workload for stage in whole if not stage.peer_tls] == [*WORKLOADS, *CLUSTER_WORKLOADS]
+    assert [stage[:2] for stage in whole if stage.peer_tls] == [(each, 3) for each in WITH_TLS_TOO]
+    assert stages(["outage"], (1, 3), "both") == [("outage", 1, False), ("outage", 3, False), ("outage", 3, True)]
+
+
+def test_every_workload_is_documented() -> None:
+    page = (ROOT / "docs" / "benchmark-method.md").read_text()
     for workload in (*WORKLOADS, *CLUSTER_WORKLOADS):
         assert workload in page

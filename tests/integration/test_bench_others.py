@@ -4,28 +4,32 @@ when a system cannot be had."""
 from __future__ import annotations
 
 import asyncio
+import re
+import shutil
 import socket
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
-import msgspec
 import pytest
 
-from bench import compare
+from bench import compare, targets
+from bench.__main__ import LATEST
 from bench.limit_replica import Majority
 from bench.limit_server import ACK_BYTES
-from bench.options import Options
+from bench.options import Options, Stop
+from bench.pages import write_pages
 from bench.rows import OTHERS as OTHER_NAMES
-from bench.rows import Document, Figure, Key, Row, check_row, make_rows
+from bench.rows import BadResults, Document, Figure, Key, Row, check_row, make_rows, parse_document
 from bench.runner import Case, Unavailable, interleave
 from bench.systems import OTHERS
+from bench.systems.confluent import ConfluentClient
 from bench.systems.kafka import Kafka, server_properties
 from bench.systems.nats import configuration
 from bench.systems.programs import cached, need_program, run
-from bench.systems.system import Done, Send, prepared
-from bench.table import replace_results
+from bench.systems.system import Done, Send, Topic, prepared
 from bench.workloads.outage import time_without_service
 from bench.workloads.paced import paced
 
@@ -77,20 +81,70 @@ def test_many_partitions_stand_beside_as_many() -> None:
     assert line[-1] == "2.00"
 
 
-def test_results_beside_others_have_a_chart_and_a_place(tmp_path: Path) -> None:
-    rows = [*OWN, row("kafka", "aiokafka send", "os", 100.0)]
-    document = Document({"when": "today"}, {"flyq": "1", "kafka": "4", "aiokafka": "2"}, "x", rows)
-    text = compare.markdown(document)
-    assert "Measured today with kafka 4, aiokafka 2." in text
-    assert 'x-axis ["flyq send_many os", ' in text
-    assert "bar [800, 400, 600, 300, 100]" in text
-    assert "| aiokafka send | 100 | 100 - 100 | 400 | 400 - 400 | 4.00 |" in text
-    assert compare.markdown(msgspec.structs.replace(document, rows=OWN)) == ""
-    page = tmp_path / "page.md"
-    for mark in (compare.BEGIN, compare.CLUSTER_BEGIN):
-        page.write_text((ROOT / "docs" / "benchmarks.md").read_text())
-        replace_results(page, text, mark)
-        assert f"{mark}\n\n{text}\n" in page.read_text()
+def test_a_target_is_held_against_the_fastest_call_of_the_same_durability() -> None:
+    rows = [
+        row("flyq", "send_many", "os", 900.0, "produce-100B"),
+        row("flyq", "send_nowait", "os", 899.0, "produce-100B"),
+        row("flyq", "send_many", "fsync", 900.0, "produce-100B"),
+        row("kafka", "confluent-kafka produce", "os", 300.0, "produce-100B"),
+        row("kafka", "confluent-kafka produce_batch", "os", 100.0, "produce-100B"),
+    ]
+    assert [(line[0], line[2], line[4], line[-1]) for line in targets.standing(rows)] == [
+        ("produce 100B, send_many / Kafka", "os", "300", "met"),
+        ("produce 100B, send_nowait / Kafka", "os", "300", "MISSED"),
+    ]
+
+
+def test_of_latencies_the_lowest_is_the_one_to_beat() -> None:
+    figures = {"flyq": 2.0, "kafka": 4.0, "nats": 1.0, "limit": 0.1}
+    rows = [
+        Row("paced-produce", who, "c", 3, "all", "os", "p99", "ms", ms, ms / 2, ms, 3) for who, ms in figures.items()
+    ]
+    [line] = targets.standing(rows)
+    assert line[-4:] == ("2.00", "1.00 - 4.00", "<= 1", "MISSED")
+
+
+@pytest.fixture
+def docs(tmp_path: Path) -> Path:
+    (tmp_path / "images").mkdir()
+    for page in (ROOT / "docs").glob("benchmark*.md"):
+        shutil.copy(page, tmp_path)
+    return tmp_path
+
+
+def test_results_go_into_their_places_in_the_documentation(docs: Path) -> None:
+    rows = [
+        row("flyq", "send_nowait", "os", 1_234_568.0, "produce-100B"),
+        row("kafka", "confluent-kafka <produce>", "os", 308_642.0, "produce-100B"),
+    ]
+    machine = parse_document(LATEST.read_bytes()).machine | {"left_out": ["start x1: nats is left out: no Go"]}
+    document = Document(machine, {"kafka": "4"}, "python -m bench", rows)
+    main, results, picture = write_pages(document, docs)
+    assert "| 4.00 | 4.00 - 4.00 | >= 3 | met |" in main.read_text()
+    assert f"(images/{picture.name})" in main.read_text()
+    for part in ("| flyq | send_nowait | all | os | records/s | 1,234,568 |", "| 4.00 |", "kafka 4", "- no Go (start"):
+        assert part in results.read_text()
+    own, other = map(float, re.findall(r'width="([0-9.]+)" height="12"', picture.read_text()))
+    assert own / other == pytest.approx(4, rel=0.01) and "&lt;produce&gt;" in picture.read_text()
+    main.write_text("no place")
+    with pytest.raises(BadResults):
+        write_pages(document, docs)
+
+
+def test_what_a_full_buffer_of_librdkafka_refused_is_sent_once(tmp_path: Path) -> None:
+    """It marks refused records in the caller's list. Marks of an earlier round had records sent twice."""
+    rooms, taken = iter([1, 9, 3, 9]), []
+
+    def produce_batch(topic: str, records: list[dict[str, object]], partition: int) -> int:
+        room = next(rooms)
+        taken.extend(record["value"] for record in records[:room])
+        for record in records[room:]:
+            record["_error"] = "full"
+        return min(room, len(records))
+
+    producer, values = SimpleNamespace(produce_batch=produce_batch, poll=lambda seconds: 0), [b"a", b"b", b"c", b"d"]
+    ConfluentClient._send_lists(producer, Topic("t", 1, ()), [values], Stop(Options(tmp_path, records=8), 1))
+    assert taken == values * 2
 
 
 def test_every_system_has_a_name_that_rows_may_have() -> None:
