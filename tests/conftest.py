@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 
@@ -19,3 +20,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if "PYTEST_XDIST_WORKER" not in os.environ:
         config.pluginmanager.register(PartTimes(), "part-times")
     config.pluginmanager.register(Ahead(), "ahead")
+
+
+def pytest_collection_finish() -> None:
+    """Ten thousand tests and their modules stay to the end: no collection of garbage needs to look through them."""
+    gc.collect()
+    gc.freeze()
