@@ -1,7 +1,7 @@
 """partitions: producing as in produce-100B with `send_many`, to a topic of 10, 100 and 1,000 partitions. connections: 4
 and 200 clients of this process, each with a connection of its own and one list of 100 records of 100 B under way.
 
-Every list goes to one partition, the next list to another.
+In `partitions` each batch goes to the next partition; a connection keeps to one.
 """
 
 from __future__ import annotations
