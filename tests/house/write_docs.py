@@ -5,7 +5,6 @@ Each part stands between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test
 
 from __future__ import annotations
 
-import ast
 import json
 import re
 import sys
@@ -27,56 +26,6 @@ from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
 
 WIDTH = 100
-PACKAGES = {
-    "model": "What every layer speaks of: ids, errors, limits, names, units.",
-    "host": "The seams with the machine, and their simulated twins.",
-    "records": "Record batches.",
-    "protocol": "The frame protocol, without I/O.",
-    "telemetry": "Metrics and logs.",
-    "net": "Connections on asyncio, both ends.",
-    "security": "Who asks, with which certificate, and what a topic's validators say.",
-    "storage": "The log on disk.",
-    "secondary": "Indexes of a log by key, header, or a place in JSON or CBOR.",
-    "raft": "Consensus: the seam, the durable state, the twin for one node.",
-    "metadata": "Topics, partitions and brokers as a state machine.",
-    "groups": "Consumer groups: coordinators, assignors, the log of committed offsets.",
-    "replica": "Partitions as a broker serves them.",
-    "broker": "Requests: one pipeline, one handler for each API; the broker's life.",
-    "gateway": "The client port: HTTP, and the door to the frame protocol.",
-    "app": "Configuration, and everything wired in one process.",
-    "client": "What users import.",
-    "sync": "The client for code without asyncio.",
-    "cli": "What users type.",
-}
-
-
-def first_sentence(module: Path) -> str:
-    """Of the module's docstring, on one line, without its full stop."""
-    text = ast.get_docstring(ast.parse(module.read_text())) or ""
-    sentence = re.split(r"(?<=[.!?])\s", " ".join(text.split("\n\n")[0].split()), maxsplit=1)[0].rstrip(".")
-    while len(sentence) > 150:
-        shorter = re.split(r"[:;,](?=[^:;,]*$)", sentence)[0]
-        if shorter == sentence:
-            break
-        sentence = shorter
-    return sentence.replace("|", "\\|")
-
-
-def module_map() -> str:
-    """A table for each package."""
-    parts = ["### `flyq/`\n"]
-    folders = sorted({path.parent.relative_to(ROOT / "flyq").parts[:1] for path in (ROOT / "flyq").rglob("*.py")})
-    order = ["", *PACKAGES]
-    for name in sorted((folder[0] if folder else "" for folder in folders), key=order.index):
-        base = ROOT / "flyq" / name
-        modules = sorted(base.rglob("*.py")) if name else sorted(base.glob("*.py"))
-        rows = [
-            f"| `{path.relative_to(ROOT)}` | {first_sentence(path)} |" for path in modules if path.name != "__init__.py"
-        ]
-        if name:
-            parts.append(f"### `flyq/{name}/`\n\n{PACKAGES[name]}\n")
-        parts.append("\n".join(["| module | |", "|---|---|", *rows]) + "\n")
-    return "\n".join(parts)
 
 
 def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)) -> Iterator[tuple[str, str]]:
@@ -152,7 +101,7 @@ def documents() -> str:
         sentence = re.split(r"(?<=[.!?:])\s", " ".join(paragraph.split()), maxsplit=1)[0].rstrip(".:")
         name = path.relative_to(ROOT)
         rows.append(f"| [{name}]({name}) | **{title.lstrip('# ')}**: {sentence} |")
-    rows.append("| [ARCHITECTURE.md](ARCHITECTURE.md) | **Architecture**: the idea, the layers, a map of all modules |")
+    rows.append("| [ARCHITECTURE.md](ARCHITECTURE.md) | **Architecture**: layers and request paths |")
     rows.append("| [CHANGELOG.md](CHANGELOG.md) | **Changelog**: what is new |")
     return "\n".join(["| | |", "|---|---|", *rows]) + "\n"
 
@@ -182,7 +131,6 @@ FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook}
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "documents": ("README.md", documents),
-    "module map": ("ARCHITECTURE.md", module_map),
     "exit codes": ("docs/cli.md", exit_codes),
     "commands": ("docs/cli.md", command_help),
     "settings": ("docs/configuration.md", settings),
