@@ -11,6 +11,8 @@ import argparse
 import sys
 import time
 
+from msgspec.structs import replace
+
 from flyq.host.filesystem import FileSystem
 from flyq.raft import store as store_module
 from flyq.raft.journal import HeaderCheck, Journal
@@ -39,8 +41,9 @@ class GenerationsIgnored(Machine):
 class OldTermsCommitByCounting(Machine):
     """RF1: entries of an older term commit by counting."""
 
-    def may_count(self, index: int) -> bool:
-        return True
+    def advance_commit(self) -> None:
+        if self.role is Role.LEADER:
+            self.raise_commit(sorted([self.durable, *(p.match for p in self.progress.values())])[-self.majority])
 
 
 class InstallKeepsDurable(Machine):
@@ -98,9 +101,9 @@ class OldRepliesCount(Machine):
 class TruncatesAfterEveryAppend(Machine):
     """RF7: what follows the entries of a message is cut, conflict or not."""
 
-    def _take(self, message: Append) -> int:
-        taken = super()._take(message)
-        if self.commit <= taken < self.log.last_index and taken >= self.log.base_index:
+    def _offer(self, peer: int, message: Append) -> int | None:
+        taken = super()._offer(peer, message)
+        if taken is not None and self.commit <= taken < self.log.last_index and taken >= self.log.base_index:
             self.verified = min(self.verified, taken)
             self.truncate_log(taken + 1)
         return taken
@@ -109,8 +112,8 @@ class TruncatesAfterEveryAppend(Machine):
 class NoConsistencyCheck(Machine):
     """RF7: entries are taken whatever stands before them."""
 
-    def _agrees(self, index: int, term: int) -> bool:
-        return index <= self.log.last_index
+    def _offer(self, peer: int, message: Append) -> int | None:
+        return super()._offer(peer, replace(message, prev_term=self.log.term_at(message.prev_index)))
 
 
 class CommitBeyondMatched(Machine):
@@ -125,10 +128,10 @@ class CommitBeyondMatched(Machine):
 class ConflictsKept(Machine):
     """RF7: a conflict is cut in memory only."""
 
-    def _resolve_conflict(self, entry: Entry) -> None:
+    def resolve_conflict(self, index: int) -> None:
         self.stage_appends()
-        self.log.truncate_from(entry.index)
-        self._staged = entry.index - 1
+        self.log.truncate_from(index)
+        self._staged = index - 1
 
 
 class NewLifeKeepsMatch(Machine):
@@ -150,10 +153,10 @@ class VotesCounted(Machine):
 class VoteGivenTwice(Machine):
     """RF8: a vote is given to every candidate of a term."""
 
-    def _vote_is_free(self, peer: int) -> bool:
-        if self.full and self.role is Role.FOLLOWER and self.vote not in (None, peer):
-            self.store_term(self.term, peer)
-        return self.full and self.role is Role.FOLLOWER
+    def on_vote_request(self, peer: int, message: VoteRequest) -> None:
+        if self.role is Role.FOLLOWER:
+            self.library._raft._SyncObj__votedForNodeId = None
+        super().on_vote_request(peer, message)
 
 
 class OldLogsElected(Machine):
