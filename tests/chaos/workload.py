@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import flyq
 from flyq.model.errors import FlyqError
+from tests.chaos.topic_changes import TopicChanges
 from tests.support.cluster import NodeEnded, ProcessCluster
 from tests.support.groups_at_work import GroupAtWork
 from tests.support.history import AnyEvent, Info, Ok
@@ -106,6 +107,7 @@ class Workload:
         self.traffics = traffics
         self.group = group
         self.administrator = Administrator(cluster)
+        self.topic_changes: TopicChanges | None = None
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -129,6 +131,7 @@ class Workload:
         self.stop_administrator()
         await asyncio.gather(*(traffic.stop() for _, traffic in self.traffics))
         steps = [self._judge_traffic(promise, traffic, patience) for promise, traffic in self.traffics]
+        steps.append(self._check_topic_changes(patience))
         for step in (*steps, self._judge_group(patience), self._judge_topics(), self._judge_copies(patience)):
             try:
                 found += await step
@@ -140,6 +143,15 @@ class Workload:
         report = await traffic.judge(patience)
         print(f"{promise.topic}: {str(report).splitlines()[0]}", flush=True)
         return judge(promise, report, traffic.history.events())
+
+    async def _check_topic_changes(self, patience: float) -> list[str]:
+        changes = self.topic_changes
+        if changes is None:
+            return []
+        found = await changes.finish(patience)
+        counts = f"{changes.cycles} cycles, {len(changes.acknowledged)} acknowledged, failed: {dict(changes.failed)}"
+        print(f"topic changes: {counts}", flush=True)
+        return found
 
     async def _judge_group(self, patience: float) -> list[str]:
         if self.group is None:
@@ -162,7 +174,7 @@ class Workload:
 async def open_workload(
     cluster: ProcessCluster, promises: Iterable[Promise], *, members: int
 ) -> AsyncIterator[Workload]:
-    """Entered, everything runs. `members` of a group; with 0 there is neither group nor administrator."""
+    """Entered, everything runs. `members` of a group; with 0 there are no groups and no topic changes."""
     async with contextlib.AsyncExitStack() as stack:
         traffics = []
         for p in promises:
@@ -175,4 +187,5 @@ async def open_workload(
             await group.progress(10)
             work.start_administrator()
             stack.callback(work.stop_administrator)
+            work.topic_changes = await stack.enter_async_context(TopicChanges(cluster.bootstrap))
         yield work
