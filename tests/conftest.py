@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import gc
-import os
 import signal
 
 import pytest
 
 from tests.support.ahead import Ahead
-from tests.support.part_times import PartTimes
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Time is taken where reports come together: not in the processes that a run may be spread over. A shell lets what
-    it starts in the background ignore Ctrl-C, and with it every command that tests start and interrupt."""
+    # A shell starts background jobs with SIGINT ignored, which commands that tests interrupt would inherit.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    if "PYTEST_XDIST_WORKER" not in os.environ:
-        config.pluginmanager.register(PartTimes(), "part-times")
     config.pluginmanager.register(Ahead(), "ahead")
 
 

@@ -1,8 +1,7 @@
-"""Calls are made ahead, their results and errors reach the test, their time counts, a stopped run leaves none."""
+"""Calls are made ahead, their results and errors reach the test, a stopped run leaves none."""
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,10 +9,9 @@ from pathlib import Path
 from tests.support.commands import environment
 
 CONFTEST = """
-import tests.support.ahead, tests.support.part_times
+import tests.support.ahead
 def pytest_configure(config):
     config.addinivalue_line("markers", "ahead")
-    config.pluginmanager.register(tests.support.part_times.PartTimes())
     config.pluginmanager.register(tests.support.ahead.Ahead())
 """
 TESTS = """
@@ -24,14 +22,6 @@ import pytest
 @pytest.mark.ahead(partial(pow, 2, 10), partial(pow, 3, 2))
 def test_results(ahead):
     assert ahead == [1024, 9]
-
-def compute():
-    while time.process_time() < 3:
-        pass
-
-@pytest.mark.ahead(partial(compute))
-def test_computing(ahead):
-    pass
 
 @pytest.mark.ahead(partial(int, "no number"))
 def test_error(ahead):
@@ -50,6 +40,4 @@ def test_calls_are_made_ahead(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", *options, tmp_path]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, check=False, timeout=120)
     assert "ValueError: invalid literal for int() with base 10: 'no number'" in done.stdout, done.stdout + done.stderr
-    assert "2 passed, 1 error" in done.stdout
-    whole = re.search(r"^whole +([0-9.]+) s", done.stdout, re.MULTILINE)
-    assert whole and float(whole[1]) > 4.5, "the run waits for three seconds of computing, which count once more"
+    assert "1 passed, 1 error" in done.stdout
