@@ -31,7 +31,7 @@ from flyq.raft.machine_types import (
     TransferRequest,
 )
 from flyq.raft.member_store import MemberStore
-from flyq.raft.pysyncobj_guard import check_library
+from flyq.raft.pysyncobj_guard import check_library, defer_encryption
 from flyq.raft.raft_log import ENTRY_COST
 from flyq.raft.seam import Applied, AppliedCallback, FailureCallback, RestoredCallback, StateMachine
 from flyq.raft.transport import LIFE_SIZE, Hello, Transport
@@ -95,6 +95,7 @@ class ClusterNode:
         """See `Consensus.start`; returns before a leader is known. Also raises `ForeignFolder`, `ConfigError`,
         `UnsupportedLibrary`, and the failure when the state machine raises."""
         check_library()
+        defer_encryption()
         from flyq.raft.pysyncobj_engine import Engine  # the guard comes first
 
         self._writer = ClusterWriter(self._store.execute, self._step_done, self._fail, self._disk_full, self._clock)
@@ -167,7 +168,7 @@ class ClusterNode:
             raise self._failure
 
     async def _hand_over(self) -> None:
-        """Finish what is under way and give leadership away, within two election timeouts."""
+        """Finish pending proposals and transfer leadership, within two election timeouts."""
         driver = self._driver
         assert driver is not None
         with contextlib.suppress(TimeoutError):
@@ -176,8 +177,8 @@ class ClusterNode:
         if self._leads() and len(self._config.voters) > 1:
             driver.handle(TransferRequest())
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._config.election_min_ms / 1000):
-                    await driver.until(lambda: not self._leads())
+                async with asyncio.timeout(self._config.election_max_ms / 1000):
+                    await driver.until(driver.engine.machine.transfer_finished)
 
     def _step_done(self, done: StepDone, seconds: float | None) -> None:
         if self._driver is not None and self._failure is None:
@@ -274,7 +275,7 @@ class ClusterNode:
         self.disk.take_room(len(command) + ENTRY_COST, driver.unwritten_bytes)
         ticket, answer = self._tickets.take(command)
         engine = driver.engine
-        engine.propose(ticket, kind, command, engine.now() + self._proposal_us, self._tickets.overflow)
+        engine.propose(ticket, kind, command, engine.now() + self._proposal_us)
         driver.wake()
         return await answer
 

@@ -68,10 +68,6 @@ class TicketTable:
         else:
             self._refuse(outcome.ticket, _REFUSALS[outcome.result](outcome))
 
-    def overflow(self, ticket: int) -> None:
-        """The queue in front of the machine had no room."""
-        self._refuse(ticket, BrokerBusy("too many commands wait to be agreed; try again"))
-
     def applied(self, index: int, result: Any) -> None:
         """The entry `index` was applied, with this result."""
         ticket = self._committed.pop(index, None)

@@ -59,5 +59,6 @@ class Lease(Terms):
 
     def on_stalled(self, late: int) -> None:
         """This process did not run: hear what waits before judging anybody (RF10)."""
-        self.judge_at = max(self.judge_at, self.now + self.config.stall_grace_ms * MS)
+        if self.others:
+            self.judge_at = max(self.judge_at, self.now + self.config.stall_grace_ms * MS)
         self._writer_moved_at = self.now  # its completions wait too

@@ -10,7 +10,9 @@ import hashlib
 import importlib.metadata
 import importlib.util
 import pkgutil
+import sys
 from importlib.machinery import SourceFileLoader
+from types import ModuleType
 
 from flyq.model.errors import UnsupportedLibrary
 
@@ -54,6 +56,20 @@ def check_library() -> None:
             f"{LIBRARY} says that it is {VERSION}, but its files were changed (digest {digest[:16]}, expected "
             f"{DIGEST[:16]}); {_ADVICE}"
         )
+
+
+def defer_encryption() -> None:
+    """Keep the library from importing `cryptography` (7 MiB) until its password mode is used. FlyQ never uses it."""
+    name = f"{LIBRARY}.encryptor"
+    placeholder = ModuleType(name)
+
+    def get_encryptor(password: object) -> object:
+        if sys.modules.get(name) is placeholder:
+            del sys.modules[name]
+        return importlib.import_module(name).getEncryptor(password)
+
+    vars(placeholder).update(HAS_CRYPTO=True, getEncryptor=get_encryptor)
+    sys.modules.setdefault(name, placeholder)
 
 
 def _sources() -> dict[str, bytes]:

@@ -53,8 +53,8 @@ def leading() -> Engine:
 def test_proposals_pass_the_librarys_queue_in_order() -> None:
     node = leading()
     for ticket in range(5):
-        node.propose(ticket, KIND_COMMAND, b"%d" % ticket, 10**18, pytest.fail)
-    node.propose(5, KIND_NOOP, b"", 10**18, pytest.fail)
+        node.propose(ticket, KIND_COMMAND, b"%d" % ticket, 10**18)
+    node.propose(5, KIND_NOOP, b"", 10**18)
     node.tick()
     done = finish(node)
     groups = [step for step in done.steps if isinstance(step, AppendGroup)]
@@ -62,15 +62,6 @@ def test_proposals_pass_the_librarys_queue_in_order() -> None:
         [(KIND_COMMAND, b"%d" % n) for n in range(5)] + [(KIND_NOOP, b"")]
     ]
     assert [(o.ticket, o.result, o.index) for o in done.outcomes] == [(n, Result.COMMITTED, n + 2) for n in range(6)]
-
-
-def test_a_full_queue_refuses_by_the_ticket() -> None:
-    node = leading()
-    size = pysyncobj.SyncObjConf().commandsQueueSize
-    refused: list[int] = []
-    for ticket in range(size + 3):
-        node.propose(ticket, KIND_COMMAND, b"", 10**18, refused.append)
-    assert refused == [size, size + 1, size + 2]
 
 
 @pytest.fixture
@@ -100,7 +91,7 @@ def test_nothing_pickles_listens_dials_or_opens(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("builtins.open", door("a file"))
     node = leading()
     for ticket in range(10):
-        node.propose(ticket, KIND_COMMAND, b"\x80\x04\x95garbage.", 10**18, pytest.fail)
+        node.propose(ticket, KIND_COMMAND, b"\x80\x04\x95garbage.", 10**18)
     for _ in range(10):
         node.tick()
         finish(node)

@@ -74,3 +74,12 @@ def test_the_check_imports_nothing_of_the_library() -> None:
         "import flyq.raft.cluster; sys.exit('pysyncobj' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
+
+
+def test_cryptography_is_imported_only_when_another_user_of_the_library_needs_it() -> None:
+    code = (
+        "import sys; from flyq.raft.pysyncobj_guard import defer_encryption; defer_encryption(); "
+        "from flyq.raft.library import syncobj; assert 'cryptography' not in sys.modules; "
+        "cipher = syncobj.getEncryptor('password'); assert cipher.decrypt(cipher.encrypt(b'x')) == b'x'"
+    )
+    subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
