@@ -1,0 +1,59 @@
+"""Broker processes whose version can change between starts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from flyq.app.config import load_settings
+from flyq.security.port_tls import client_tls
+from tests.compat.versions import Version
+from tests.support.cluster import Node, ProcessCluster
+
+
+async def start(version: Version, *nodes: Node) -> None:
+    """Start brokers and wait until they are ready."""
+    for node in nodes:
+        command = version.command("flyq", "serve", "-c", node.folder / "flyq.toml")
+        env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500")
+        with node.log.open("ab") as log:
+            node.process = await asyncio.create_subprocess_exec(
+                *command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+        node.wanted = True
+    for node in nodes:
+        await node.ready()
+
+
+@contextlib.asynccontextmanager
+async def deploy(version: Version, directory: Path, kind: str) -> AsyncIterator[ProcessCluster]:
+    """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates."""
+    cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)
+    if kind == "standalone":
+        node = cluster.nodes[1]
+        node.wipe()
+        (node.folder / "flyq.toml").write_text(f'[broker]\ndata_dir = "data"\n[listen]\nport = {node.port}\n')
+    else:
+        await _initialize(version, cluster)
+    try:
+        await start(version, *cluster.nodes.values())
+        yield cluster
+    finally:
+        print(cluster.logs())  # pytest shows this if the test fails
+        await cluster.close()
+
+
+async def _initialize(version: Version, cluster: ProcessCluster) -> None:
+    """Replace the cluster's files with those of `version`, keeping the ports."""
+    brokers = []
+    for node in cluster.nodes.values():
+        peer = load_settings(str(node.folder / "flyq.toml"), {}, {}).section("peer")
+        brokers.append(f"{node.node_id}@{node.address}:{peer.port}:{peer.raft_port}")
+    shutil.rmtree(cluster.folder)
+    await version.run("flyq", "admin", "cluster", "init", "--dir", cluster.folder, "--brokers", ",".join(brokers))
+    cluster.access = load_settings(str(cluster.folder / "client.toml"), {}, {}).section("client")
+    cluster.tls = client_tls(cluster.access.authority)

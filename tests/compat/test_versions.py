@@ -1,0 +1,34 @@
+"""The compatibility tests really run the released code."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.compat.versions import CURRENT, RELEASE_COMMIT, Version, extract_release
+
+
+def git(*arguments: str | Path) -> list[str]:
+    return subprocess.check_output(["git", "-C", CURRENT.root, *arguments], text=True).splitlines()
+
+
+def test_extracted_files_match_the_commit(release: Version) -> None:
+    entries = [line.split() for line in git("ls-tree", "-r", RELEASE_COMMIT, "flyq")]
+    assert entries
+    assert git("hash-object", *(release.root / entry[3] for entry in entries)) == [entry[2] for entry in entries]
+
+
+def test_launcher_refuses_the_wrong_package(release: Version) -> None:
+    result = subprocess.run(release.command("flyq", "-V"), env=CURRENT.environment(), capture_output=True, text=True)
+    assert result.returncode == 1
+    assert f"expected flyq from {release.root}" in result.stderr
+
+
+@pytest.mark.parametrize(("ci", "outcome"), [("", pytest.skip.Exception), ("true", pytest.fail.Exception)])
+def test_missing_commit_fails_only_in_ci(
+    ci: str, outcome: type[BaseException], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CI", ci)
+    with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match="full git clone") as raised:
+        extract_release(tmp_path, "1" * 40)
+    assert raised.type is outcome

@@ -1,0 +1,71 @@
+"""Run the released code or the working tree in a subprocess."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import ROOT, environment
+
+RELEASE_COMMIT = "bc789f83d479341dafe3b8af5cef83f9604a4964"
+HERE = Path(__file__).parent
+TIMEOUT = 180
+
+
+@dataclass(frozen=True)
+class Version:
+    """A directory that contains the `flyq` package, and the interpreter that runs it."""
+
+    root: Path
+    python: str = sys.executable
+
+    def command(self, module: str, *arguments: object) -> list[str]:
+        """Return the command that runs `flyq` or a module of this directory."""
+        return [self.python, str(HERE / "launcher.py"), str(self.root), module, *map(str, arguments)]
+
+    def environment(self, **settings: str) -> dict[str, str]:
+        # Without PYTHONSAFEPATH, child processes would prefer the package in the working directory.
+        return environment(PYTHONPATH=f"{self.root}{os.pathsep}{HERE}", PYTHONSAFEPATH="1", **settings)
+
+    @contextlib.asynccontextmanager
+    async def spawn(self, module: str, *arguments: object) -> AsyncIterator[asyncio.subprocess.Process]:
+        """Start a module with piped input and output, and kill it on exit if it still runs."""
+        process = await asyncio.create_subprocess_exec(
+            *self.command(module, *arguments), env=self.environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        try:
+            yield process
+        finally:
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()
+
+    async def run(self, module: str, *arguments: object) -> str:
+        """Run a module, assert that it succeeds and return its output."""
+        async with self.spawn(module, *arguments) as process, asyncio.timeout(TIMEOUT):
+            output, _ = await process.communicate()
+        assert process.returncode == 0, f"{module} {arguments} from {self.root} failed: {output.decode()}"
+        return output.decode()
+
+
+CURRENT = Version(ROOT)
+
+
+def extract_release(target: Path, commit: str = RELEASE_COMMIT) -> Version:
+    """Extract the released package. Without the commit, skip the test, or fail it in CI."""
+    try:
+        archive = subprocess.run(["git", "-C", ROOT, "archive", commit, "flyq"], capture_output=True, check=True)
+    except (FileNotFoundError, subprocess.CalledProcessError) as error:
+        detail = error.stderr.decode().strip() if isinstance(error, subprocess.CalledProcessError) else error
+        report = pytest.fail if os.environ.get("CI") else pytest.skip
+        report(f"needs a full git clone with the released commit {commit[:7]}: {detail}")
+    subprocess.run(["tar", "-x", "-C", target], input=archive.stdout, check=True)
+    return Version(target)
