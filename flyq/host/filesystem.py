@@ -70,7 +70,7 @@ class File(Protocol):
         ...
 
     def sync(self) -> None:
-        """Return only when all appended and truncated state is on the disk (fdatasync)."""
+        """Return only when all appended and truncated state is on the disk (fdatasync, or F_FULLFSYNC on macOS)."""
         ...
 
     def close(self) -> None:
@@ -158,7 +158,16 @@ class FileSystem(Protocol):
         ...
 
     def sync_all(self, path: str) -> None:
-        """Make everything on the filesystem of `path` durable (syncfs): cheaper than many single syncs."""
+        """Flush everything below the directory `path`. A failed write of file data may go unreported, so records
+        are acknowledged only after `File.sync`."""
+        ...
+
+    def write_back(self, path: str) -> None:
+        """Write out the file system of `path` in one pass, if the platform can, to speed up many `File.sync` calls.
+
+        Success proves nothing: syncfs misses write errors on overlayfs, before Linux 5.8, and when another process
+        has already seen them.
+        """
         ...
 
     def reserve(self, path: str, size: int) -> None:

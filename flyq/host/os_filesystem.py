@@ -11,7 +11,8 @@ import mmap
 import os
 import shutil
 import struct
-from collections.abc import Sequence
+import uuid
+from collections.abc import Callable, Sequence
 
 from flyq.host.fair_turns import give_way
 from flyq.host.filesystem import Buffer, DiskUsage, File, FileTimes, FolderLock, MappedFile
@@ -20,6 +21,9 @@ from flyq.model.limits import GIB
 
 _NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 _DATASYNC = getattr(os, "fdatasync", os.fsync)
+_FULLFSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+_UNSUPPORTED = frozenset((errno.ENOTSUP, errno.EINVAL, errno.ENOTTY))
+_BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _IOV_MAX = 1024
 _READ_BYTES = 1024 * 1024
 
@@ -76,7 +80,15 @@ class OsFile:
     def sync(self) -> None:
         if self._fd < 0:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
-        _DATASYNC(self._fd)
+        try:
+            _flush(self._fd, _DATASYNC)
+        except OSError:
+            # Linux keeps pages that it failed to write and marks them clean. Drop them, or a restarted broker would
+            # recover records that are not on the disk.
+            if hasattr(os, "posix_fadvise"):
+                with contextlib.suppress(OSError):
+                    os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
+            raise
 
     def close(self) -> None:
         if self._fd >= 0:
@@ -142,7 +154,7 @@ def write_private(path: str, data: bytes) -> None:
     with os.fdopen(fd, "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(fd)
+        _flush(fd, os.fsync)
 
 
 class OsFileSystem:
@@ -210,16 +222,17 @@ class OsFileSystem:
     def sync_dir(self, path: str) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            _flush(fd, os.fsync)
         finally:
             os.close(fd)
 
     def sync_all(self, path: str) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            _syncfs(fd)
-        finally:
-            os.close(fd)
+        if not _syncfs(path):
+            _fsync_tree(path)
+        self.sync_dir(path)  # on macOS this also flushes the drive's cache, once for all files
+
+    def write_back(self, path: str) -> None:
+        _syncfs(path)
 
     def reserve(self, path: str, size: int) -> None:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
@@ -240,10 +253,21 @@ class OsFileSystem:
         return OsFolderLock(path)
 
     def boot_identity(self, path: str) -> str:
-        boot = ""
-        with contextlib.suppress(OSError), open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
-            boot = file.read().strip()
-        return f"{boot}:{_mount_identity(path)}"
+        return f"{_boot_id()}:{_mount_identity(path)}"
+
+
+def _boot_id() -> str:
+    """Return the kernel's boot id. Without one, return a random id, so that every crash counts as a power failure."""
+    with contextlib.suppress(OSError), open(_BOOT_ID_PATH, encoding="ascii") as file:
+        if boot_id := file.read().strip():
+            return boot_id
+    sysctl = getattr(_libc(), "sysctlbyname", None)
+    if sysctl is not None:
+        buffer = ctypes.create_string_buffer(64)
+        size = ctypes.c_size_t(len(buffer))
+        if sysctl(b"kern.bootsessionuuid", buffer, ctypes.byref(size), None, ctypes.c_size_t(0)) == 0 and buffer.value:
+            return buffer.value.decode("ascii")
+    return f"unknown-{uuid.uuid4()}"
 
 
 def _mount_identity(path: str) -> str:
@@ -303,13 +327,47 @@ def _libc() -> ctypes.CDLL:
     return ctypes.CDLL(None, use_errno=True)
 
 
-def _syncfs(fd: int) -> None:
+def _flush(fd: int, fsync: Callable[[int], None]) -> None:
+    """Flush to permanent storage. On macOS, `fsync` alone leaves the data in the drive's cache."""
+    if _FULLFSYNC is not None:
+        try:
+            fcntl.fcntl(fd, _FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # SMB and FUSE mounts may offer only fsync
+                raise
+    fsync(fd)
+
+
+def _syncfs(path: str) -> bool:
+    """Call syncfs(2) on the file system of `path`. Return False if the platform has no such call."""
     function = getattr(_libc(), "syncfs", None)
     if function is None:
-        os.sync()
-    elif function(fd) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+        return False
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if function(fd) != 0:
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code), path)
+    finally:
+        os.close(fd)
+    return True
+
+
+def _fsync_tree(directory: str) -> None:
+    """Call fsync on every file and directory below `directory`."""
+    for entry in list(os.scandir(directory)):
+        # Skip what was just removed, and what is not the broker's, such as .Trashes at the root of a volume.
+        with contextlib.suppress(FileNotFoundError, PermissionError):
+            if entry.is_dir(follow_symlinks=False):
+                _fsync_tree(entry.path)
+            elif not entry.is_file():
+                continue
+            fd = os.open(entry.path, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                os.fsync(fd)
+            finally:
+                os.close(fd)
 
 
 def _allocate(fd: int, size: int) -> None:

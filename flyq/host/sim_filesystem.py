@@ -162,6 +162,9 @@ class SimFileSystem(SimMachine):
             folder = self.folder(path)
         self.step("sync_dir", path, lambda: self._disk.sync_dir(folder))
 
+    def write_back(self, path: str) -> None:
+        self.step("write_back", path, lambda: None)  # the worst case: reports success and writes nothing
+
     def sync_all(self, path: str) -> None:
         with self._lock:
             self.folder(path)

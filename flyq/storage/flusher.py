@@ -1,8 +1,9 @@
 """Group commit: threads that force logs to the disk, so that the event loop never does (S2).
 
 While a log's sync runs, everything that is submitted for it waits for the next one, together: many batches share an
-fsync and none waits longer than two. When many logs are dirty at once, one sync of the whole filesystem serves them
-all. A failed sync is never retried (S3): the flusher stops for good and tells its owner once, with the reason.
+fsync and none waits longer than two. When many logs are dirty at once, the file system is written back in one pass
+first. Each log is still synced, because only the sync of a file reliably reports its write errors. A failed sync is
+never retried (S3): the flusher stops and reports the reason once.
 """
 
 from __future__ import annotations
@@ -10,35 +11,24 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import LogClosed, StorageFailed
-from flyq.storage.log_append import FlushMark
 
 SYNC_ALL_FROM = 24
-"""Waiting logs from which one sync of the filesystem is cheaper than single ones: 500 fsyncs took 80 ms, one syncfs 8
-ms, but it also writes what other programs have left there."""
+"""Number of dirty logs from which writing back the whole file system first saves time: 36 ms instead of 88 ms for 500
+logs on ext4. It also writes other programs' data."""
 
 Done = Callable[[int], None]
-T = TypeVar("T")
 
 
 class Flushable(Protocol):
-    """What the flusher needs of a log. All raise `LogClosed` or `StorageFailed`."""
+    """What the flusher needs of a log. It raises `LogClosed` or `StorageFailed`."""
 
     def sync(self) -> int:
         """Make what was appended before the call durable; returns the end offset that then is."""
-        ...
-
-    def flush_mark(self) -> FlushMark:
-        """What a sync of the whole filesystem, begun after this call, makes durable."""
-        ...
-
-    def flushed_to(self, mark: FlushMark) -> int:
-        """That sync has succeeded; returns the end offset that is durable."""
         ...
 
 
@@ -75,6 +65,7 @@ class Flusher:
         self._changed = threading.Condition()
         self._waiting: dict[int, _Request] = {}
         self._order: deque[int] = deque()
+        self._written_back: deque[_Request] = deque()
         self._running: set[int] = set()
         self._closing = False
         self._failure: StorageFailed | None = None
@@ -125,8 +116,8 @@ class Flusher:
                 self._timed(taken)
             except Exception as error:  # whatever it was, nobody may believe that the disk has it
                 self._fail(error)
-            finally:
-                self._give_back(taken)
+            if len(taken) == 1:
+                self._give_back(taken[0])
 
     def _timed(self, taken: list[_Request]) -> None:
         if self._clock is None or self._on_sync is None:
@@ -140,6 +131,8 @@ class Flusher:
         """The next log, or all waiting ones when they are many; empty = stop."""
         with self._changed:
             while self._failure is None:
+                if self._written_back:
+                    return [self._written_back.popleft()]
                 if self._order:
                     count = len(self._order) if len(self._order) >= SYNC_ALL_FROM else 1
                     keys = [self._order.popleft() for _ in range(count)]
@@ -152,23 +145,21 @@ class Flusher:
 
     def _serve(self, taken: list[_Request]) -> None:
         if len(taken) == 1:
-            _tell(taken[0], _unless_closed(taken[0].log.sync))
+            _sync(taken[0])
             return
-        marks = [_unless_closed(request.log.flush_mark) for request in taken]
-        self._fs.sync_all(self._data_dir)
-        for request, mark in zip(taken, marks, strict=True):
-            if mark is not None:
-                _tell(request, _unless_closed(partial(request.log.flushed_to, mark)))
+        self._fs.write_back(self._data_dir)
+        with self._changed:  # all threads share the syncs that follow
+            self._written_back.extend(taken)
+            self._changed.notify_all()
 
-    def _give_back(self, taken: list[_Request]) -> None:
+    def _give_back(self, request: _Request) -> None:
         """What came in meanwhile goes to the end of the queue. This thread takes the next one itself: waking others
         for less than there is to do makes them contend for nothing."""
         with self._changed:
-            for request in taken:
-                key = id(request.log)
-                self._running.discard(key)
-                if key in self._waiting:
-                    self._order.append(key)
+            key = id(request.log)
+            self._running.discard(key)
+            if key in self._waiting:
+                self._order.append(key)
             if self._closing:
                 self._changed.notify_all()
             elif len(self._order) > 1:
@@ -192,16 +183,10 @@ class Flusher:
             self._on_failure(failure)
 
 
-def _unless_closed(step: Callable[[], T]) -> T | None:
-    """What `step` returns; None when the log was closed meanwhile (deleted, say), which is no failure of the disk."""
+def _sync(request: _Request) -> None:
     try:
-        return step()
-    except LogClosed:
-        return None
-
-
-def _tell(request: _Request, end: int | None) -> None:
-    if end is None:
+        end = request.log.sync()
+    except LogClosed:  # for example deleted, which is not a disk failure
         return
     for done in request.done:
         done(end)

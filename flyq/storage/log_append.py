@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from flyq.model.errors import FencedLeaderEpoch, InvalidBatch, NotReady, StorageFull
 from flyq.model.topic_config import FOREVER
@@ -14,21 +13,12 @@ from flyq.storage.log_cut import CUTS, LogCut
 from flyq.storage.log_types import AppendResult
 from flyq.storage.producer_check import judge
 from flyq.storage.producer_snapshot import drop_snapshots, snapshot_path, write_snapshot
-from flyq.storage.segment import Segment, ShortWrite
+from flyq.storage.segment import ShortWrite
 
 _FLUSH_INDEX_AT = 512
 """Index entries are appended to their file in pieces of at least a page."""
 _MOST_OFFSETS = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets could leave 32 bits."""
-
-
-class FlushMark(NamedTuple):
-    """The log ended at `end`, in `segment`, of which `size` bytes were written and `synced_size` on the disk."""
-
-    end: int
-    segment: Segment
-    size: int
-    synced_size: int
 
 
 class LogAppend(LogCut):
@@ -237,23 +227,6 @@ class LogAppend(LogCut):
             self._sync_active()
             self._write_journal(_FLUSH_INDEX_AT)
             return end
-
-    def flush_mark(self) -> FlushMark:
-        """Worker: what a sync of the whole filesystem, begun after this call, makes durable of this log. Raises
-        `LogClosed`, `StorageFailed`."""
-        with self._lock:
-            self._check_usable()
-            end = self._end  # first: the segment's size may grow meanwhile, and then covers more
-            return FlushMark(end, self._active, self._active.size, self._active.synced_size)
-
-    def flushed_to(self, mark: FlushMark) -> int:
-        """Worker: the sync that followed `flush_mark` has succeeded; returns the end offset that is durable. Raises
-        `StorageFailed`."""
-        with self._lock:
-            if not self._closed:
-                mark.segment.synced_elsewhere(mark.size, mark.synced_size)
-                self._write_journal(_FLUSH_INDEX_AT)
-            return mark.end
 
     def _write_journal(self, at_least: int) -> None:
         """Append new index entries to their files, if there are that many. A full disk does not matter: the entries

@@ -223,17 +223,6 @@ class Segment:
         file.sync()
         self._synced_size = max(size, self._synced_size)
 
-    @property
-    def synced_size(self) -> int:
-        """Bytes known to be on the disk; -1 = a cut is not."""
-        return self._synced_size
-
-    def synced_elsewhere(self, size: int, before: int) -> None:
-        """A sync of the whole filesystem covered `size` bytes. `before` is `synced_size` as it was before that sync:
-        if it has changed, something happened that the sync may have missed."""
-        if self._synced_size == before:
-            self._synced_size = max(size, before)
-
     def mark_synced(self) -> None:
         """The bytes that are there now are on the disk."""
         self._synced_size = self.size

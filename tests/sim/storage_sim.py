@@ -34,7 +34,7 @@ class StorageSim(CrashingLog):
         operations: list[tuple[int, Callable[[], None]]] = [
             (30, self.append),
             (12, self.sync),
-            (3, self.sync_all),
+            (3, self.write_back),
             (5, self.new_epoch),
             (4, self.roll),
             (6, self.truncate),
@@ -120,17 +120,12 @@ class StorageSim(CrashingLog):
         assert self.log.flushed_offset == end
         self.flushed(end)
 
-    def sync_all(self) -> None:
+    def write_back(self) -> None:
         """As the flusher does it when many logs are dirty; an append may come between."""
-        mark = self.log.flush_mark()
+        self.fs.write_back("/data")
         if self.rng.random() < 0.3:
             self.append()
-        self.fs.sync_all("/data")
-        end = self.log.flushed_to(mark)
-        self.log.mark_flushed(end)
-        self.model = self.model._replace(flushed=max(self.model.flushed, end))
-        if end == self.model.end:
-            self.lay_ghosts()
+        self.sync()
 
     def flushed(self, end: int) -> None:
         """Everything below `end` survives from now on, and what was cut off does not come back. What an earlier process

@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from queue import SimpleQueue
-from typing import Any
 
 import pytest
 
@@ -33,7 +32,6 @@ class Log:
         self.gate = gate
         self.entered = threading.Semaphore(0)
         self.syncs = 0
-        self.marked = 0
         self.error: Exception | None = None
 
     def sync(self) -> int:
@@ -44,15 +42,6 @@ class Log:
         if self.error is not None:
             raise self.error
         return end
-
-    def flush_mark(self) -> Any:
-        if isinstance(self.error, LogClosed):
-            raise self.error
-        return self.log_end_offset
-
-    def flushed_to(self, mark: Any) -> int:
-        self.marked += 1
-        return int(mark)
 
 
 @pytest.fixture
@@ -114,7 +103,7 @@ def test_two_logs_are_synced_side_by_side(make: Callable[[int], Flusher], gate: 
     assert [ends.get(timeout=WAIT) for _ in logs] == [0, 0]
 
 
-def test_many_dirty_logs_share_one_sync_of_the_filesystem(
+def test_many_dirty_logs_share_one_write_back_and_are_each_synced(
     make: Callable[[int], Flusher], gate: threading.Event, fs: SimFileSystem
 ) -> None:
     flusher, first = make(1), Log(gate)
@@ -127,8 +116,27 @@ def test_many_dirty_logs_share_one_sync_of_the_filesystem(
         flusher.submit(log, ends.put)
     gate.set()
     assert [ends.get(timeout=WAIT) for _ in many] == list(range(SYNC_ALL_FROM))
-    assert fs.counts["sync_all"] == 1
-    assert [(log.syncs, log.marked) for log in many] == [(0, 1)] * SYNC_ALL_FROM
+    assert fs.counts["write_back"] == 1
+    assert [log.syncs for log in many] == [1] * SYNC_ALL_FROM
+
+
+def test_a_write_error_that_syncfs_misses_is_not_acknowledged(
+    make: Callable[[int], Flusher], gate: threading.Event, failures: SimpleQueue[StorageFailed], fs: SimFileSystem
+) -> None:
+    flusher, first = make(1), Log(gate)
+    flusher.submit(first, lambda end: None)
+    assert first.entered.acquire(timeout=WAIT)
+    acknowledged: list[int] = []
+    for number in range(SYNC_ALL_FROM):
+        log = Log(gate)
+        log.log_end_offset = number
+        log.error = StorageFailed("I/O error") if number == 3 else None
+        flusher.submit(log, acknowledged.append)
+    gate.set()
+    assert failures.get(timeout=WAIT).message == "I/O error"
+    flusher.close()
+    assert fs.counts["write_back"] == 1
+    assert acknowledged == [0, 1, 2]
 
 
 def test_a_log_closed_among_many_is_left_out(make: Callable[[int], Flusher], gate: threading.Event) -> None:
@@ -168,7 +176,7 @@ def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int],
     hold.set()
     assert [ends.get(timeout=WAIT) for _ in logs] == [1] * SYNC_ALL_FROM
     flusher.close()
-    assert fs.counts["sync_all"] == 1
+    assert fs.counts["write_back"] == 1
     real_log(fs, 99, cache)  # opening one more closes those that are clean now
     assert len(cache) <= 8
     fs.crash("lose")
@@ -200,7 +208,7 @@ def test_a_few_dirty_logs_are_synced_alone(
     gate.set()
     for _ in few:
         ends.get(timeout=WAIT)
-    assert fs.counts["sync_all"] == 0
+    assert fs.counts["write_back"] == 0
     assert [log.syncs for log in few] == [1] * len(few)
 
 
@@ -231,7 +239,7 @@ def test_a_failed_sync_of_the_filesystem_ends_everything(
     make: Callable[[int], Flusher], gate: threading.Event, failures: SimpleQueue[StorageFailed], fs: SimFileSystem
 ) -> None:
     flusher, first = make(1), Log(gate)
-    fs.fail("sync_all")
+    fs.fail("write_back")
     flusher.submit(first, lambda end: None)
     assert first.entered.acquire(timeout=WAIT)
     ends: SimpleQueue[int] = SimpleQueue()
