@@ -17,7 +17,7 @@ from flyq.cli.input import argument_bytes, chunks, open_input
 from flyq.cli.options import progress_option, target_options
 from flyq.cli.output import FORMATS, Column, emit, note
 from flyq.cli.progress import Progress
-from flyq.cli.record_lines import LineParser, LineSplitter, line_parser, parse_header
+from flyq.cli.record_lines import LineParser, LineSplitter, line_parser, parse_header, raw_input_warning
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
 from flyq.model.errors import (
@@ -29,6 +29,7 @@ from flyq.model.errors import (
     UnknownTopic,
     UsageError,
 )
+from flyq.model.text import Utf8Transcoder
 from flyq.records.compression import CODEC_NAMES
 from flyq.records.message import Headers, Message
 
@@ -54,6 +55,7 @@ class Job(NamedTuple):
     partition: int | None
     limit: int | None
     rate: float | None
+    text: bool = False
 
 
 class Outcome:
@@ -105,8 +107,8 @@ def explained(error: FlyqError) -> str:
 @click.command(epilog=EXIT_CODES)
 @click.argument("topic")
 @click.argument("messages", nargs=-1, metavar="[MESSAGE]...")
-@click.option("-k", "--key", help="Key of every record.")
-@click.option("-K", "--key-delimiter", metavar="DELIM", help="A line is KEY, DELIM, VALUE.")
+@click.option("-k", "--key", help="Key of every record that has none of its own.")
+@click.option("-K", "--key-delimiter", metavar="DELIM", help="A line is KEY, DELIM, VALUE. \\t is a tab.")
 @click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Header of every record.")
 @click.option("-p", "--partition", type=click.IntRange(0), help="Write to this partition.")
 @click.option(
@@ -118,6 +120,7 @@ def explained(error: FlyqError) -> str:
     help="A line is a value, json (as consume -f json writes it), or a text with %k %v %h %d such as '%k:%v'.",
 )
 @click.option("--input-file", metavar="FILE", help="Read lines from FILE, not from standard input.")
+@click.option("--text", "as_text", is_flag=True, help="Read text: accept CRLF and a byte order mark, skip blank lines.")
 @click.option("-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True)
 @click.option("--acks", type=click.Choice(("0", "1", "all")), default="all", show_default=True)
 @click.option(
@@ -141,6 +144,7 @@ def produce(
     partition: int | None,
     record_format: str,
     input_file: str | None,
+    as_text: bool,
     compression: str,
     acks: str,
     count: int | None,
@@ -152,8 +156,8 @@ def produce(
 ) -> int:
     """Write MESSAGEs, or one record for each line of standard input, to TOPIC.
 
-    Bytes are kept as they are; only the newline that ends a line is taken off. A line that is no record ends the
-    command; all lines before it are written.
+    Without --text or -f json, only the newline that ends a line is removed. An invalid line ends the command; all
+    lines before it are written.
     """
     if messages and input_file is not None:
         raise UsageError("give MESSAGEs or --input-file, not both")
@@ -165,7 +169,7 @@ def produce(
     )
     job = Job(
         topic, [argument_bytes(text) for text in messages], input_file, parse,
-        [_header(text) for text in headers], partition, count, _parse_rate(rate),
+        [_header(text) for text in headers], partition, count, _parse_rate(rate), as_text or record_format == "json",
     )  # fmt: skip
     for number, line in enumerate(job.messages, 1):
         _message(job, number, line)  # mistakes are told before anything is sent
@@ -267,12 +271,10 @@ async def _batches(job: Job) -> AsyncIterator[list[Message]]:
     source = open_input(job.input_file)
     if source.isatty():
         note("one record a line; Ctrl-D ends")
-    async for data in _with_end(source):
-        number = splitter.count
+    async for data in _with_end(source, text=job.text):
         lines = splitter.finish() if data is None else splitter.feed(data)
         while True:
-            batch, bad = _parsed(job, number, lines, most if left is None else min(left, most))
-            number += len(batch)
+            batch, bad = _parsed(job, splitter, lines, most if left is None else min(left, most))
             if batch:
                 yield batch
             if left is not None:
@@ -285,21 +287,31 @@ async def _batches(job: Job) -> AsyncIterator[list[Message]]:
                 break
 
 
-def _parsed(job: Job, number: int, lines: Iterator[bytes], most: int) -> tuple[list[Message], UsageError | None]:
-    """Up to `most` messages, and the error of the line after them if it is no record. `number` lines came before."""
+def _parsed(
+    job: Job, splitter: LineSplitter, lines: Iterator[bytes], most: int
+) -> tuple[list[Message], UsageError | None]:
+    """Up to `most` messages from the splitter's `lines`, and the error of the next line if it is invalid."""
     batch: list[Message] = []
+    if job.text:
+        lines = (line.removesuffix(b"\r") for line in lines if line and not line.isspace())
     try:
         for line in islice(lines, most):
-            batch.append(_message(job, number + len(batch) + 1, line))
+            batch.append(_message(job, splitter.count, line))  # noqa: PERF401 - kept if a later line fails
     except UsageError as error:
         return batch, error
     return batch, None
 
 
-async def _with_end(source: RawIOBase) -> AsyncIterator[bytes | None]:
-    """The chunks of a source, then None."""
+async def _with_end(source: RawIOBase, *, text: bool) -> AsyncIterator[bytes | None]:
+    """The chunks of a source, converted to UTF-8 if it is `text`, then None."""
+    transcoder = Utf8Transcoder("the input")
+    first = True
     async for data in chunks(source):
-        yield data
+        if first and not text and (warning := raw_input_warning(data)):
+            note(f"flyq: warning: {warning}")
+        first = False
+        yield transcoder.feed(data) if text else data
+    yield transcoder.feed(b"", final=True)
     yield None
 
 

@@ -82,7 +82,7 @@ def split_tokens(text: str) -> list[bytes | str]:
             if token is not None
             else match[0].encode("utf-8", "surrogateescape")
             if escape is None
-            else _unescape(escape)
+            else unescape(escape)
         )
         if pieces and isinstance(pieces[-1], bytes):
             pieces[-1] += literal
@@ -91,7 +91,8 @@ def split_tokens(text: str) -> list[bytes | str]:
     return pieces
 
 
-def _unescape(escape: str) -> bytes:
+def unescape(escape: str) -> bytes:
+    """The byte for an escape, given without its backslash. Raises `UsageError`."""
     if escape[:1] == "x" and len(escape) == 3:
         return bytes([int(escape[1:], 16)])
     if escape not in _ESCAPES:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import base64
 import binascii
+import codecs
+import re
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Any
 
 import msgspec
 
-from flyq.cli.record_format import split_tokens
+from flyq.cli.record_format import split_tokens, unescape
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.model.text import BYTE_ORDER_MARKS
 from flyq.records.message import Message
 
 MAX_LINE = MAX_BATCH_BYTES
@@ -68,42 +71,105 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
     def nulled(data: bytes | None) -> bytes | None:
         return None if empty_is_null and not data else data
 
+    def parse_json_with_options(line: bytes) -> Message:
+        message = parse_json(line)
+        message.key = key if message.key is None else nulled(message.key)
+        message.value = nulled(message.value)
+        return message
+
     if form == "json":
-        return parse_json
+        return parse_json if key is None and not empty_is_null else parse_json_with_options
     if form != "value":
         return _token_parser(form, key, nulled)
+    if delimiter is not None:
+        return _delimited_parser(delimiter, nulled)
+    return lambda line: Message(nulled(line), key)
+
+
+def _delimited_parser(typed: bytes, nulled: Callable[[bytes], bytes | None]) -> LineParser:
+    """Escapes in the delimiter are expanded, unless the first line contains it only as it was typed."""
+    expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), typed)
+    delimiter = b""
 
     def parse(line: bytes) -> Message:
-        if delimiter is None:
-            return Message(nulled(line), key)
-        found, separator, value = line.partition(delimiter)
+        nonlocal delimiter
+        if not delimiter:
+            delimiter = typed if typed in line and expanded not in line else expanded
+        key, separator, value = line.partition(delimiter)
         if not separator:
             raise UsageError(f"has no key delimiter {delimiter!r}")
-        return Message(nulled(value), nulled(found))
+        return Message(nulled(value), nulled(key))
 
     return parse
 
 
-class JsonRecord(msgspec.Struct):
-    """What `flyq consume -f json` writes; only these fields are read, topic, partition and offset are not."""
+def raw_input_warning(start: bytes) -> str | None:
+    """A warning if input that is stored byte for byte starts like a Windows text file."""
+    if start.startswith(BYTE_ORDER_MARKS):
+        return "the input starts with a byte order mark and is stored byte for byte; use --text to decode it"
+    if b"\r\n" in start:
+        return "the input has CRLF line endings, so records end with a carriage return; use --text to remove it"
+    return None
 
-    value: Any = None
+
+class JsonRecord(msgspec.Struct, forbid_unknown_fields=True):
+    """A line of `flyq consume -f json`. Topic, partition and offset are ignored."""
+
+    value: Any = msgspec.UNSET
     key: Any = None
     headers: list[tuple[str, Any]] | None = None
     timestamp: int | None = None
+    topic: Any = None
+    partition: Any = None
+    offset: Any = None
 
 
 _JSON = msgspec.json.Decoder(JsonRecord)
+_JSON_OBJECT = msgspec.json.Decoder(dict[str, Any])
+_FIELDS = frozenset(JsonRecord.__struct_fields__)
+_KCAT_FIELDS = frozenset(("topic", "partition", "offset", "tstype", "ts", "broker", "headers", "key", "payload"))
+_NO_VALUE_ADVICE = 'omit -f json to store each line as it is, or write "value": null for a tombstone'
 
 
 def parse_json(line: bytes) -> Message:
-    """A record in the form of `record_format.record_document`. Raises `UsageError`."""
+    """Parse a line of `flyq consume -f json` or `kcat -J`. Raises `UsageError`."""
     try:
-        record = _JSON.decode(line)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise UsageError(f"is not a record in JSON: {error}") from None
+        try:
+            record = _JSON.decode(line)
+        except msgspec.DecodeError:
+            # Concatenated files have byte order marks after the first line too.
+            record = _foreign_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
+    except UnicodeDecodeError:
+        raise UsageError("is not text in UTF-8; save the input as UTF-8") from None
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise UsageError(f"is not a record in JSON: {error}; each line must hold one object in UTF-8") from None
+    if record.value is msgspec.UNSET:
+        if record.key is None and not record.headers:
+            raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
+        record.value = None
     headers = [(name, _plain("a header", value)) for name, value in record.headers or ()]
     return Message(_plain("value", record.value), _plain("key", record.key), headers or None, record.timestamp)
+
+
+def _foreign_record(fields: dict[str, Any]) -> JsonRecord:
+    """Convert an object that FlyQ did not write. Data in an unknown field must never turn into a tombstone."""
+    headers = fields.get("headers")
+    if "payload" in fields and fields.keys() <= _KCAT_FIELDS:
+        fields["value"] = fields["payload"]
+        fields["timestamp"] = None if fields.get("ts") == -1 else fields.get("ts")
+        if isinstance(headers, list) and headers and isinstance(headers[0], str):
+            fields["headers"] = [headers[at : at + 2] for at in range(0, len(headers), 2)]
+    if isinstance(headers, dict):
+        fields["headers"] = list(headers.items())
+    for name in fields:
+        if name in _FIELDS:
+            continue
+        intended = name.strip().lower()
+        if intended in ("key", "value", "headers") and intended not in fields:
+            raise UsageError(f'has the field {name[:100]!r}; write "{intended}"')
+        if "value" not in fields:
+            raise UsageError(f'has no "value" field, and {name[:100]!r} would be lost; {_NO_VALUE_ADVICE}')
+    return msgspec.convert({name: fields[name] for name in fields.keys() & _FIELDS}, JsonRecord)
 
 
 def _plain(what: str, value: Any) -> bytes | None:
