@@ -5,7 +5,8 @@ records of a partition reach its log in the order in which they were accepted, r
 under way the next batches fill, so throughput does not need more than one. The numbers of an idempotent producer are
 kept by `sequences`.
 
-Bounds: the sum of `size` of all batches that are not done stays within `buffer_memory`.
+Bounds: the sum of `size` of all batches that are not done stays within `buffer_memory`, except for the headers of
+batches that `rebatch` adds.
 """
 
 from __future__ import annotations
@@ -17,11 +18,13 @@ from flyq.client.batch import EMPTY_SIZE, Batch
 from flyq.client.metadata import TopicView
 from flyq.client.partitioner import Partitioner
 from flyq.client.queues import PartitionQueue, TopicQueues
+from flyq.client.rebatch import rebatch
 from flyq.client.sequences import MAX_NUMBERED, Sequencer, unknown_delivery
 from flyq.model.errors import (
     BufferFull,
     CorruptBatch,
     DeliveryTimeout,
+    DeliveryUnknown,
     DuplicateSequence,
     FencedProducer,
     FlyqError,
@@ -30,10 +33,11 @@ from flyq.model.errors import (
     OutOfOrderSequence,
     RecordTooLarge,
     RejectedByValidator,
+    UnknownPartition,
     UnknownProducer,
     UsageError,
 )
-from flyq.records.builder import RECORD_OVERHEAD, record_size
+from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.compression import NONE
 from flyq.records.message import Headers, own_headers
 
@@ -74,6 +78,7 @@ class Accumulator:
         self._backoff = backoff
         self._codec = codec
         self._active: dict[PartitionQueue, None] = {}  # those with batches, queued or under way
+        self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
 
     # -- records in ---------------------------------------------------------------------------------------
 
@@ -84,6 +89,8 @@ class Accumulator:
     def update(self, topic: TopicQueues, view: TopicView) -> None:
         """The topic's metadata has changed."""
         topic.update(view, self._batch_size, self._largest)
+        if topic.retired:
+            self.recreated[topic] = None
 
     @property
     def _largest(self) -> int:
@@ -107,11 +114,11 @@ class Accumulator:
             size = record_size(key, value, headers)
         room = self.buffer_memory - self.buffered
         if size > room:
-            self._check_size(topic, size)
+            self.check(topic, key, value, headers)
             raise BufferFull(self._full(size))
         limit = topic.batch_limit - size
         if partition is not None:
-            queue = self._queue(topic, partition)
+            queue = self.queue(topic, partition)
         elif key is not None:
             queue = topic.queues[topic.partitioner.for_key(key, topic.count)]
         else:
@@ -122,10 +129,12 @@ class Accumulator:
                 topic.run = queue
         batch = queue.open
         if batch is None or batch.size > limit:
-            self._check_size(topic, size)
+            self.check(topic, key, value, headers)
             if size + EMPTY_SIZE > room:
                 raise BufferFull(self._full(size))
             batch = self.open_batch(queue, now)
+        if partition is not None:
+            batch.explicit.append((len(batch.values), 1))
         if headers:
             batch.headers[len(batch.values)] = own_headers(headers)
         if timestamp != batch.timestamp:
@@ -174,25 +183,27 @@ class Accumulator:
     def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: Headers | None) -> int:
         """Bytes of room that the record needs. Raises `InvalidRecord` or `RecordTooLarge`."""
         size = record_size(key, value, headers)
-        self._check_size(topic, size)
+        if size + EMPTY_SIZE > self._largest:
+            setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
+            raise RecordTooLarge(
+                f"a record of {size} bytes does not fit the producer's {setting}={self._largest}",
+                {"size": size, "limit": self._largest - EMPTY_SIZE},
+            )
+        if size + EMPTY_SIZE > topic.record_limit:  # `size` is an upper bound; the broker checks the encoded size
+            encoded = len(
+                encode_batch([0], [key], [value], [own_headers(headers)] if headers else None, checksum=False)
+            )
+            if encoded > topic.record_limit:
+                raise RecordTooLarge(
+                    f"a record of {encoded} bytes, including its batch header, does not fit "
+                    f"max.message.bytes={topic.record_limit} of topic {topic.name}",
+                    {"size": encoded, "limit": topic.record_limit},
+                )
         return size + EMPTY_SIZE
 
     def has_room(self, size: int) -> bool:
         """Would `size` more bytes fit?"""
         return self.buffered + size <= self.buffer_memory
-
-    def is_topics_limit(self, topic: TopicQueues, error: RecordTooLarge) -> bool:
-        """Was a record refused for the topic's max.message.bytes, as far as that is known, and not for a setting?"""
-        return topic.record_limit < self._largest and error.details.get("size", 0) + EMPTY_SIZE > topic.record_limit
-
-    def _check_size(self, topic: TopicQueues, size: int) -> None:
-        if size + EMPTY_SIZE > topic.record_limit:
-            raise RecordTooLarge(
-                f"a record of {size} bytes does not fit: the limit for {topic.name} is "
-                f"{topic.record_limit - EMPTY_SIZE} (max.message.bytes of the topic, or max_request_bytes or "
-                "buffer_memory of the producer)",
-                {"size": size, "limit": topic.record_limit - EMPTY_SIZE},
-            )
 
     def _full(self, size: int) -> str:
         return (
@@ -200,7 +211,8 @@ class Accumulator:
             "more; await room(), use send(), or send less"
         )
 
-    def _queue(self, topic: TopicQueues, partition: int) -> PartitionQueue:
+    def queue(self, topic: TopicQueues, partition: int) -> PartitionQueue:
+        """Return the queue of a partition. Raises `UsageError` if there is no such partition."""
         if type(partition) is not int or not 0 <= partition < topic.count:
             raise UsageError(f"{topic.name} has the partitions 0 to {topic.count - 1}, not {partition!r}")
         return topic.queues[partition]
@@ -213,6 +225,8 @@ class Accumulator:
 
     def _ready_at(self, queue: PartitionQueue) -> float:
         if queue.in_flight or not queue.batches or (self.sequencer is not None and self.sequencer.blocked(queue)):
+            return float("inf")
+        if queue.topic.retired:
             return float("inf")
         return max(queue.retry_at, queue.batches[0].ready_at)
 
@@ -310,6 +324,9 @@ class Accumulator:
             for batch in batches:
                 batch.alone = True
             queue.batches.extendleft(reversed(batches))
+        elif len(batches) == 1 and (limit := _split_limit(batches[0], error)):
+            dropped += batches  # its sequence numbers are reused
+            queue.batches.extendleft(reversed(self._rebatch(batches[0], limit)))
         else:
             queue.attempts = 0
             for batch in batches:
@@ -319,6 +336,46 @@ class Accumulator:
         lost += self._mend(queue, [*dropped, *lost], broken)
         self._settle(queue)
         return lost
+
+    def _rebatch(self, batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
+        parts = rebatch(batch, limit, topic)
+        self.buffered += sum(part.size for part in parts) - batch.size
+        return parts
+
+    def reroute(self) -> list[Batch]:
+        """Move buffered records to recreated topics that have no request in flight. Returns the batches that failed."""
+        failed: list[tuple[Batch, FlyqError]] = []
+        for topic in list(self.recreated):
+            if not any(queue.in_flight for queue in topic.retired):
+                del self.recreated[topic]
+                failed += self._reroute(topic)
+        for batch, error in failed:
+            self._finish(batch, -1, error)
+        return [batch for batch, _ in failed]
+
+    def _reroute(self, topic: TopicQueues) -> Iterator[tuple[Batch, FlyqError]]:
+        batches = sorted((batch for queue in topic.retired for batch in queue.batches), key=lambda b: b.deadline)
+        for queue in topic.retired:
+            queue.batches.clear()
+            self._settle(queue)
+        topic.retired = []
+        parts: list[Batch] = []
+        for batch in batches:
+            if batch.unknown:  # consumers may have read it from the deleted topic
+                message = f"topic {topic.name} was recreated; the records may have been written to the deleted topic"
+                yield batch, DeliveryUnknown(message, {"outcome": "unknown", "attempts": batch.attempts})
+                continue
+            try:
+                parts += self._rebatch(batch, topic.batch_limit, topic)
+            except Exception as error:  # a custom partitioner may raise anything
+                yield batch, UsageError(f"the records cannot be routed to the recreated topic {topic.name}: {error!r}")
+        for part in reversed(parts):
+            if part.partition < topic.count:
+                queue = topic.queues[part.partition]
+                queue.batches.appendleft(part)
+                self._active[queue] = None
+            else:
+                yield part, UnknownPartition(f"topic {topic.name} was recreated without partition {part.partition}")
 
     def _mend(self, queue: PartitionQueue, dropped: Sequence[Batch], broken: FlyqError | None = None) -> list[Batch]:
         """See `Sequencer.gave_up`, and `start_over` when the broker has said that the sequence is broken."""
@@ -423,6 +480,14 @@ class Accumulator:
     def _settle(self, queue: PartitionQueue) -> None:
         if not queue.batches and not queue.in_flight:
             self._active.pop(queue, None)
+
+
+def _split_limit(batch: Batch, error: FlyqError) -> int:
+    """Return the size to split a refused batch into, or 0 if splitting cannot help or could duplicate records."""
+    limit = error.details.get("limit")
+    if isinstance(error, RecordTooLarge) and type(limit) is int and batch.count > 1 and not batch.unknown:
+        return min(limit, batch.size - 1)
+    return 0
 
 
 def _after_unknown(error: FlyqError) -> FlyqError:

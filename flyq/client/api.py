@@ -22,12 +22,19 @@ from flyq.client.login_pauses import LoginPauses
 from flyq.client.lookup import look_up, wanted
 from flyq.client.producer import Producer
 from flyq.client.records import ConsumerRecord
-from flyq.client.settings import ClientSettings, ConsumerSettings, GroupSettings, ProducerSettings, id_bytes
+from flyq.client.settings import (
+    DEFAULT_REQUEST_BYTES,
+    ClientSettings,
+    ConsumerSettings,
+    GroupSettings,
+    ProducerSettings,
+    id_bytes,
+)
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import MIB
+from flyq.model.limits import MAX_PAYLOAD, MIB
 from flyq.security.port_tls import client_tls
 
 
@@ -112,7 +119,7 @@ class Client:
         batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
-        max_request_bytes: int = 4 * MIB,
+        max_request_bytes: int | None = None,
         compression: str = "none",
         delivery_timeout_ms: int = 120_000,
         partitioner: str = "",
@@ -125,7 +132,8 @@ class Client:
             batch_size=batch_size,
             buffer_memory=buffer_memory,
             max_in_flight=max_in_flight,
-            max_request_bytes=max_request_bytes,
+            max_request_bytes=DEFAULT_REQUEST_BYTES if max_request_bytes is None else max_request_bytes,
+            max_record_bytes=MAX_PAYLOAD if max_request_bytes is None else max_request_bytes,
             compression=compression,
             delivery_timeout_ms=delivery_timeout_ms,
             partitioner=partitioner,

@@ -19,8 +19,9 @@ from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 from flyq.records.builder import BODY_OVERHEAD, encode_batch
 from flyq.records.compression import NONE
-from flyq.records.header import HEADER_SIZE
+from flyq.records.header import HEADER_SIZE, parse_header
 from flyq.records.message import Headers
+from flyq.records.reader import decode_columns
 
 EMPTY_SIZE = HEADER_SIZE + BODY_OVERHEAD
 
@@ -35,12 +36,15 @@ class Batch:
 
     Only `values` has an entry for each record. `keys` ends with the last record that has one. Timestamps are kept as
     runs of records with the same one; `timestamp` is that of the last run, which a further value joins.
+
+    `explicit` lists (start, count) of the records whose partition the caller chose. If the batch was replaced by
+    others, `moved` has the new delivery of each record.
     """
 
     __slots__ = (
         "_run_starts", "_run_timestamps", "alone", "attempts", "base_offset", "count", "deadline", "done", "error",
-        "headers", "identity", "keys", "partition", "ready_at", "sealed", "sequence", "size", "timestamp", "topic",
-        "unknown", "values", "waiters",
+        "explicit", "headers", "identity", "keys", "moved", "partition", "ready_at", "sealed", "sequence", "size",
+        "timestamp", "topic", "unknown", "values", "waiters",
     )  # fmt: skip
 
     def __init__(self, topic: str, partition: int, ready_at: float, deadline: float) -> None:
@@ -57,6 +61,8 @@ class Batch:
         self.values: list[bytes | None] = []
         self.headers: dict[int, Headers] = {}  # most records have none
         self.sealed: bytearray | None = None
+        self.explicit: list[tuple[int, int]] = []
+        self.moved: Sequence[Delivery] = ()
         self.attempts = 0
         self.unknown = 0
         self.alone = False
@@ -106,6 +112,28 @@ class Batch:
             self.headers = {}
         return self.sealed
 
+    def records(self) -> Iterator[tuple[bytes | None, bytes | None, Headers | None, int]]:
+        """Return the key, value, headers and timestamp of each record. Seals the batch."""
+        sealed = self.seal(NONE)
+        columns = decode_columns(sealed, parse_header(sealed))
+        keys, headers = columns.keys or repeat(None), columns.headers or repeat(None)
+        return zip(keys, columns.values, headers, self.timestamps(0, self.count), strict=False)
+
+    def replace_with(self, parts: Sequence[Batch], deliveries: Sequence[Delivery]) -> None:
+        """Note that the records moved to `parts`. This batch is done when all of them are."""
+        self.moved = deliveries
+        self.sealed = None
+        left = len(parts)
+
+        def part_done() -> None:
+            nonlocal left
+            left -= 1
+            if not left:
+                self.finish(-1, None)
+
+        for part in parts:
+            part.waiters.append(part_done)
+
     def finish(self, base_offset: int, error: FlyqError | None) -> None:
         """The outcome is known; whoever waits is told."""
         self.base_offset = base_offset
@@ -116,17 +144,22 @@ class Batch:
         self.keys = []
         self.values = []
         self.headers = {}
+        self.explicit.clear()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
             waiter()
 
-    def failure(self) -> FlyqError | None:
-        """What the batch ended with, for one who may raise it."""
+    def failure(self, index: int) -> FlyqError | None:
+        """Return the error of a record, as a copy that may be raised."""
+        if self.moved:
+            return self.moved[index].exception()
         return None if self.error is None else _unraised(self.error)
 
     def metadata(self, index: int) -> RecordMetadata:
         """Of a record of a batch that is done. Raises what the batch ended with."""
-        error = self.failure()
+        if self.moved:
+            return self.moved[index].result()
+        error = self.failure(index)
         if error is not None:
             raise error
         offset = self.base_offset + index if self.base_offset >= 0 else -1
@@ -135,6 +168,8 @@ class Batch:
 
     def results(self, start: int, count: int) -> list[RecordMetadata | FlyqError]:
         """The same for a run of records, with the error in the place of each that it hit."""
+        if self.moved:
+            return [moved.exception() or moved.result() for moved in self.moved[start : start + count]]
         if self.error is not None:
             return [self.error] * count
         base = self.base_offset
@@ -165,7 +200,7 @@ class Delivery(msgspec.Struct, gc=False):
         """Why the record was not delivered, or None. Raises `asyncio.InvalidStateError` before it is done."""
         if not self._batch.done:
             raise asyncio.InvalidStateError("the delivery is not done")
-        return self._batch.failure()
+        return self._batch.failure(self._index)
 
     def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
         """Call `callback(self)` in the event loop once the outcome is known, at once when it is. What it raises later

@@ -44,9 +44,10 @@ def report(events: Notifier, lost: Iterable[Batch]) -> None:
     by sending the records again; it has to know."""
     for batch in lost:
         error = batch.error
+        where = batch.topic if batch.partition < 0 else f"{batch.topic}-{batch.partition}"
         events.emit(
             "delivery_failed",
-            f"{batch.count} records for {batch.topic}-{batch.partition}: {error}",
+            f"{batch.count} records for {where}: {error}",
             topic=batch.topic,
             partition=batch.partition,
             records=batch.count,

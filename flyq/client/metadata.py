@@ -4,7 +4,7 @@ lower leader epoch of a partition (C1), not to another cluster.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -51,8 +51,12 @@ class MetadataCache:
         self.topics: dict[str, TopicView] = {}
         self.errors: dict[str, FlyqError] = {}
         """Why there is no such topic; of the newest answer that was asked for it. The latest that came."""
+        self.fetched_at: dict[str, float] = {}
+        """When each of `topics` was last received, in monotonic seconds."""
+        self.listeners: set[Callable[[str], None]] = set()
+        """Called with the name of every topic in a response, after it is applied."""
 
-    def apply(self, response: MetadataResponse) -> bool:
+    def apply(self, response: MetadataResponse, now: float = 0.0) -> bool:
         """Take an answer in. False = it is older than what is known, or of another cluster, and was dropped."""
         if self.cluster_id and response.cluster_id != self.cluster_id:
             return False
@@ -63,7 +67,9 @@ class MetadataCache:
         self.controller = response.controller
         self.brokers = {b.broker_id: BrokerAddress(b.broker_id, b.host, b.port) for b in response.brokers if b.port}
         for topic in response.topics:
-            self._apply_topic(topic)
+            self._apply_topic(topic, now)
+            for listener in self.listeners:
+                listener(topic.name)
         return True
 
     def leader(self, topic: str, partition: int) -> PartitionView | None:
@@ -96,15 +102,17 @@ class MetadataCache:
         self.topics[topic] = msgspec.structs.replace(view, partitions=tuple(changed))
         return True
 
-    def _apply_topic(self, info: TopicInfo) -> None:
+    def _apply_topic(self, info: TopicInfo, now: float) -> None:
         if info.error:
             self.topics.pop(info.name, None)
+            self.fetched_at.pop(info.name, None)
             self.errors.pop(info.name, None)
             self.errors[info.name] = error_from_code(info.error, info.message, info.details)
             if len(self.errors) > _ERRORS_KEPT:
                 del self.errors[next(iter(self.errors))]
             return
         self.errors.pop(info.name, None)
+        self.fetched_at[info.name] = now
         old = self.topics.get(info.name)
         known = old.partitions if old is not None and old.topic_id == info.topic_id else ()
         partitions = []

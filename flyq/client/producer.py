@@ -24,7 +24,6 @@ from flyq.client.results import Part, SendResults
 from flyq.client.sender import Sender
 from flyq.client.sequences import Sequencer
 from flyq.client.settings import ProducerSettings
-from flyq.client.size_limits import SizeLimits
 from flyq.client.unrouted import Unrouted
 from flyq.host.clock import Clock, SystemClock
 from flyq.model.errors import (
@@ -46,6 +45,9 @@ _BULK_CHUNK = 10_000
 _BREATH = 0.001
 """Seconds after which `send` lets the loop run once, even if there is room."""
 
+_REFUSALS = (RecordTooLarge, UsageError)
+"""Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
+
 
 class Producer:
     """Made by `client.producer(...)`; an async context manager. Its methods may be called from many tasks of one
@@ -56,10 +58,10 @@ class Producer:
         self._cluster = cluster
         self._wall_ms = (clock or SystemClock()).wall_ms
         self._machine = Accumulator(
-            batch_size=settings.batch_size,
+            batch_size=min(settings.batch_size, settings.max_request_bytes),
             linger=settings.linger_ms / 1000,
             buffer_memory=settings.buffer_memory,
-            max_request_bytes=settings.max_request_bytes,
+            max_request_bytes=settings.max_record_bytes,
             delivery_timeout=settings.delivery_timeout_ms / 1000,
             backoff=cluster.backoff,
             codec=codec_number(settings.compression),
@@ -67,7 +69,6 @@ class Producer:
         )
         if settings.partitioner:
             PARTITIONERS.get(settings.partitioner)
-        self._limits = SizeLimits(cluster, self._machine)
         self._sender = Sender(cluster, self._machine, settings, self._finished)
         self._loop = asyncio.get_running_loop()
         self._time = self._loop.time
@@ -106,9 +107,7 @@ class Producer:
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
         queues = self._topics.get(topic)
         if queues is None:
-            if self._closing:
-                raise ClientClosed("the producer is closed")
-            return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
+            return self._hold(topic, Message(value, key, headers, timestamp), partition)
         machine = self._machine
         if key is None and partition is None and headers is None:
             quick = machine.append_value(queues, value, timestamp)
@@ -116,13 +115,47 @@ class Producer:
                 return Delivery(quick, len(quick.values) - 1)
         try:
             batch = machine.append(queues, key, value, headers, timestamp, partition, self._time())
-        except RecordTooLarge as error:
-            if not self._limits.have_grown(queues, error):
-                raise
-            batch = machine.append(queues, key, value, headers, timestamp, partition, self._time())
+        except _REFUSALS:
+            self._sender.topics.recheck(topic)
+            raise
         if machine.wake_at < self._sender.due:
             self._sender.arm(machine.wake_at)
         return Delivery(batch, len(batch.values) - 1)
+
+    def _hold(self, topic: str, message: Message, partition: int | None) -> Delivery:
+        """Take a record whose topic must be looked up first."""
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        queues = self._sender.topics.cached(topic)
+        if queues is not None:  # an idle producer raises the same errors as a busy one
+            try:
+                self._machine.check(queues, message.key, message.value, message.headers)
+                if partition is not None:
+                    self._machine.queue(queues, partition)
+            except _REFUSALS:
+                self._sender.topics.recheck(topic)
+                raise
+        return self._unrouted.add(topic, message, partition)
+
+    def _send_or_defer(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        headers: Headers | None,
+        partition: int | None,
+        timestamp: int,
+    ) -> Delivery:
+        """`send_nowait` for `flyq.sync`: a record that cached metadata refuses is tried again after a refresh."""
+        try:
+            return self.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+        except _REFUSALS:
+            return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
+
+    async def _recheck(self, topic: str) -> None:
+        """Wait for recent metadata before a record is refused."""
+        if self._sender.topics.cached(topic) is not None and not (task := self._sender.topics.recheck(topic)).done():
+            await asyncio.wait([task], timeout=self.settings.delivery_timeout_ms / 1000)
 
     async def send(
         self,
@@ -140,6 +173,7 @@ class Producer:
             await self._breath.pay()
         if self._waiting:
             await self.room(record_size(key, value, headers) + EMPTY_SIZE)
+        rechecked = False
         while True:
             try:
                 delivery = self.send_nowait(
@@ -148,9 +182,11 @@ class Producer:
                 break
             except BufferFull:
                 await self.room(record_size(key, value, headers) + EMPTY_SIZE)
-            except RecordTooLarge as error:
-                if not await self._limits.grow(self._topics.get(topic), error):
+            except _REFUSALS:
+                if rechecked:
                     raise
+                rechecked = True
+                await self._recheck(topic)
         now = self._time()
         if self._sender.due <= now or self._breath_at <= now:
             # calls that never wait would keep the loop from sending what they bring, and from everything else
@@ -172,6 +208,7 @@ class Producer:
         may have sent the record."""
         if self._waiting:
             await self.room(record_size(key, value, headers) + EMPTY_SIZE)
+        rechecked = False
         while True:
             try:
                 delivery = self.send_nowait(
@@ -180,9 +217,11 @@ class Producer:
                 break
             except BufferFull:
                 await self.room(record_size(key, value, headers) + EMPTY_SIZE)
-            except RecordTooLarge as error:
-                if not await self._limits.grow(self._topics.get(topic), error):
+            except _REFUSALS:
+                if rechecked:
                     raise
+                rechecked = True
+                await self._recheck(topic)
         self._sender.pump_if_due()
         return await delivery
 
@@ -212,7 +251,8 @@ class Producer:
 
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
-            raise UsageError(f"{queues.name} has the partitions 0 to {queues.count - 1}, not {partition!r}")
+            await self._recheck(queues.name)
+            self._machine.queue(queues, partition)
         parts: list[Part] = []
         for start in range(0, len(records), _BULK_CHUNK):
             chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
@@ -255,6 +295,9 @@ class Producer:
             except ClientClosed as error:
                 parts.append((where, error))
                 return
+        if partition is not None and partition >= queues.count:  # recreated during the call: each record fails
+            await self._add_each(queues, chunk, where, partition, parts)
+            return
         timestamp, now = self._wall_ms(), self._time()
         groups = bulk.spread(queues, columns, partition)
         if groups is None:
@@ -265,7 +308,11 @@ class Producer:
                 if indices is not None:
                     some = bulk.pick(columns, indices)
                     places = [where.start + i for i in indices]  # type: ignore[assignment]
-                parts.append((places, bulk.extend(machine, queues.queues[number], some, timestamp, now)))
+                spans = bulk.extend(machine, queues.queues[number], some, timestamp, now)
+                parts.append((places, spans))
+                if partition is not None:
+                    for span in spans:
+                        span.batch.explicit.append((span.start, span.length))
         if machine.wake_at < self._sender.due:
             self._sender.arm(machine.wake_at)
 
@@ -305,12 +352,14 @@ class Producer:
         if not self._waiting and not self._closing:
             try:
                 return self._machine.append(queues, key, value, headers, stamp, partition, self._time())
-            except BufferFull:
+            except (BufferFull, RecordTooLarge):
                 pass
-            except RecordTooLarge as error:
-                if not await self._limits.grow(queues, error):
-                    raise
-        await self.room(self._machine.check(queues, key, value, headers))
+        try:
+            size = self._machine.check(queues, key, value, headers)
+        except RecordTooLarge:
+            await self._recheck(queues.name)
+            size = self._machine.check(queues, key, value, headers)
+        await self.room(size)
         return self._machine.append(queues, key, value, headers, stamp, partition, self._time())
 
     # -- room, flush, close -------------------------------------------------------------------------------
@@ -349,7 +398,7 @@ class Producer:
         longer than `timeout_ms`; everything goes on being delivered then."""
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
-                await self._unrouted.gone_on()
+                await self._unrouted.drain()
                 batches = self._machine.hasten(self._time())
                 self._sender.pump_if_due()
                 await wait_all(dict.fromkeys(batches))
@@ -405,13 +454,14 @@ class Producer:
     # -- topics -------------------------------------------------------------------------------------------
 
     async def _queues(self, topic: str) -> TopicQueues:
-        """Of a topic that is looked up first. What was sent to it meanwhile goes before what comes after this."""
-        view = await self._cluster.topic(topic)
-        while await self._unrouted.gone_on(topic):
-            view = await self._cluster.topic(topic)  # as it is now
+        """Look up a topic, keeping the call's position among other sends."""
+        self._cluster.check_open()
+        found = await self._unrouted.queues(topic)
+        if isinstance(found, FlyqError):
+            raise found
         if self._closing:
             raise ClientClosed("the producer is closed")
-        return self._topics.get(topic) or self._sender.topics.take_up(view)
+        return found
 
 
 async def wait_all(batches: dict[Batch, None]) -> None:

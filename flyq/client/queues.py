@@ -43,22 +43,32 @@ class PartitionQueue:
 class TopicQueues:
     """The queues of a topic and how records are spread over them. `run` is where records without keys go on as long
     as their batch is open and has room; None = the partitioner is asked. `users` counts the calls that hold them while
-    they wait."""
+    they wait. `used` is set by every request. `retired` holds the queues of a deleted topic of the same name until
+    their records are rerouted; nothing is sent meanwhile, so that newer records cannot overtake them."""
 
-    __slots__ = ("batch_limit", "count", "name", "partitioner", "queues", "record_limit", "run", "users", "view")
+    __slots__ = (
+        "batch_limit", "count", "name", "partitioner", "partitioner_name", "queues", "record_limit", "retired", "run",
+        "used", "users", "view",
+    )  # fmt: skip
 
     def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, largest: int) -> None:
         self.name = view.name
         self.partitioner = partitioner
         self.queues: list[PartitionQueue] = []
+        self.retired: list[PartitionQueue] = []
+        self.partitioner_name = view.partitioner
+        self.view = view
+        self.used = False
         self.count = 0
         self.users = 0
         self.batch_limit = self.record_limit = 0
         self.update(view, batch_size, largest)
 
     def update(self, view: TopicView, batch_size: int, largest: int) -> None:
-        """The topic has grown, was made again, or its limits have changed. Queues stay: what waits for a partition
-        that is gone fails when it is sent."""
+        """Apply new metadata. A recreated topic has new logs, so it gets new queues with new sequence numbers."""
+        if view.topic_id != self.view.topic_id:
+            self.retired += [queue for queue in self.queues if queue.batches or queue.in_flight]
+            self.queues = []
         self.view = view
         while len(self.queues) < len(view.partitions):
             self.queues.append(PartitionQueue(self, len(self.queues)))
@@ -70,7 +80,7 @@ class TopicQueues:
     @property
     def is_idle(self) -> bool:
         """Nothing waits or is under way, and nobody is about to add something."""
-        return not self.users and not any(queue.batches or queue.in_flight for queue in self.queues)
+        return not (self.users or self.retired or any(queue.batches or queue.in_flight for queue in self.queues))
 
     def move_on(self) -> PartitionQueue:
         """A run of records without keys has filled its batch (or that was sent, and its partition is idle): the next

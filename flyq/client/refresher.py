@@ -78,7 +78,7 @@ class Refresher:
         """Into the cache. Raises `NotReady` when the answer is older than what is known (C1)."""
         assert isinstance(response, MetadataResponse)
         cache = self._cluster.cache
-        if not cache.apply(response):
+        if not cache.apply(response, asyncio.get_running_loop().time()):
             raise NotReady(
                 f"broker {broker} has metadata of index {response.index} (cluster {response.cluster_id}), "
                 f"older than {cache.index} (cluster {cache.cluster_id}), which this client has seen"

@@ -33,9 +33,11 @@ class SendResults(Sequence[SendResult]):
             if isinstance(outcome, list):
                 at = 0
                 for span in outcome:
-                    if (error := span.batch.failure()) is not None:
-                        failed.append((places[at], error))
-                        break
+                    # The records of a batch share one outcome, unless the batch was replaced.
+                    for index in range(span.length if span.batch.moved else 1):
+                        if (error := span.batch.failure(span.start + index)) is not None:
+                            failed.append((places[at + index], error))
+                            break
                     at += span.length
         return min(failed, key=lambda entry: entry[0])[1] if failed else None
 
@@ -66,7 +68,7 @@ class SendResults(Sequence[SendResult]):
                 left = range(self._count)[at]
                 for batch, start, length in spans:
                     if left < length:
-                        return batch.error or batch.metadata(start + left)
+                        return batch.results(start + left, 1)[0]
                     left -= length
         return self._list()[at]
 

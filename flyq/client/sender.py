@@ -48,7 +48,7 @@ class Sender:
     def __init__(
         self, cluster: Cluster, machine: Accumulator, settings: ProducerSettings, on_done: Callable[[], None]
     ) -> None:
-        self.topics = Topics(cluster, machine, settings.partitioner)
+        self.topics = Topics(cluster, machine, settings.partitioner, lambda: self.arm(0.0))
         self.due = _NEVER
         self._cluster = cluster
         self._machine = machine
@@ -94,6 +94,7 @@ class Sender:
     def stop(self, error: FlyqError) -> None:
         """Send nothing more; all that is not done fails."""
         self._stopped = True
+        self.topics.stop()
         self._failover.stop()
         if self._identity is not None:
             self._identity.stop()
@@ -113,6 +114,9 @@ class Sender:
         self._abort_late(now)
         if self._failover.suspect(now):
             self._let_go()
+        if self._machine.recreated:
+            self._report(self._machine.reroute())
+            self._on_done()
         if late := self._machine.expire(now):
             self._report(late)
             self._on_done()
@@ -218,6 +222,9 @@ class Sender:
         topics = self._cluster.cache.topics
         while at < len(queues) and len(taken) < MAX_PARTITIONS_PER_REQUEST:
             queue = queues[at]
+            queue.topic.used = True
+            if not taken and queue.batches and queue.batches[0].size > room:  # a large record gets its own request
+                room = min(queue.batches[0].size, connection.hello.max_payload)
             batches = self._machine.take(queue, room, now)
             if not batches:
                 if taken or not queue.batches:

@@ -22,6 +22,8 @@ from flyq.records.compression import codec_number
 ACKS: Mapping[int | str, int] = {0: 0, "0": 0, 1: 1, "1": 1, -1: -1, "-1": -1, "all": -1}
 """What may be written for acks, and its number on the wire (L6)."""
 
+DEFAULT_REQUEST_BYTES = 4 * MIB
+
 RESETS = ("earliest", "latest", "none")
 
 
@@ -60,7 +62,8 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
     batch_size: int = MIB
     buffer_memory: int = 64 * MIB
     max_in_flight: int = 5
-    max_request_bytes: int = 4 * MIB
+    max_request_bytes: int = DEFAULT_REQUEST_BYTES
+    max_record_bytes: int = MAX_PAYLOAD
     compression: str = "none"
     delivery_timeout_ms: int = 120_000
     partitioner: str = ""

@@ -1,4 +1,4 @@
-"""The topics that a producer has written to.
+"""The topics that a producer has written to, kept in step with their metadata.
 
 A topic has the same queues for as long as they are remembered, also while metadata does not name it (rights that are
 taken and given back): they know the next numbers of its partitions, and a partition that began at 0 again under the
@@ -7,45 +7,129 @@ same identity would have its new records taken for copies of old ones, and lost 
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
+
 from flyq.client.accumulator import Accumulator
 from flyq.client.cluster import Cluster
 from flyq.client.metadata import TopicView
-from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
+from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS, Partitioner
 from flyq.client.queues import TopicQueues
+from flyq.model.errors import FlyqError
 
 _MANY = 1000
 """Topics, from which on it is worth looking for some that can be forgotten."""
+_REFRESH_SECONDS = 1.0
+"""Interval between metadata requests for topics in use."""
+_PARTITIONS_PER_SECOND = 500
+"""With more partitions in use the interval grows, which bounds the load on the brokers."""
+_WAIT_SECONDS = 1.0
+"""How long records wait for new metadata before cached metadata is used."""
 
 
 class Topics:
-    """One producer's. `open` are those that take records at once; the others have to be looked up (again) first."""
+    """One per producer. Topics in `open` take records at once; the others must be looked up first.
 
-    def __init__(self, cluster: Cluster, machine: Accumulator, partitioner: str) -> None:
+    Open topics are refreshed periodically. An unused one is closed instead, so an idle producer does not poll.
+    `on_recreated` is called when buffered records have to move to a recreated topic.
+    """
+
+    def __init__(
+        self, cluster: Cluster, machine: Accumulator, partitioner: str, on_recreated: Callable[[], None]
+    ) -> None:
         self.open: dict[str, TopicQueues] = {}
         self._cluster = cluster
         self._machine = machine
         self._partitioner = partitioner
+        self._on_recreated = on_recreated
         self._all: dict[str, TopicQueues] = {}
         self._look_at = _MANY
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._rechecks: dict[str, tuple[float, asyncio.Task[None]]] = {}
+        cluster.cache.listeners.add(self._changed)
 
-    def take_up(self, view: TopicView) -> TopicQueues:
-        """The queues of a topic that was looked up; it is open now. Raises `UsageError` (no such partitioner)."""
-        factory = PARTITIONERS.get(self._partitioner or view.partitioner or DEFAULT_PARTITIONER)
-        partitioner = factory(self._cluster.random)
-        queues = self._all.get(view.name)
-        if queues is None or (queues.view.topic_id != view.topic_id and queues.is_idle):  # made again: other logs
+    def stop(self) -> None:
+        """Stop following metadata."""
+        self._cluster.cache.listeners.discard(self._changed)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def cached(self, name: str) -> TopicQueues | None:
+        """Return the queues of a topic that was used before and, according to cached metadata, still exists."""
+        return self._all.get(name) if name in self._cluster.cache.topics else None
+
+    async def look_up(self, name: str, timeout: float) -> TopicQueues:
+        """Return a topic's queues, with recent metadata. Raises as `Cluster.topic`, and for an unknown partitioner."""
+        if name in self._cluster.cache.topics and self._is_stale(name):
+            await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_WAIT_SECONDS, timeout / 2))
+        if name in self._rechecks and not (recheck := self._rechecks[name][1]).done():
+            await asyncio.wait([recheck], timeout=timeout / 2)
+        view = await self._cluster.topic(name, timeout=timeout)
+        queues = self._all.get(name)
+        if queues is None:
             if len(self._all) >= self._look_at:
                 self._forget()
-            queues = self._all[view.name] = self._machine.topic(view, partitioner)
+            queues = self._all[name] = self._machine.topic(view, self._new_partitioner(view))
         else:
-            queues.partitioner = partitioner
-            self._machine.update(queues, view)
-        self.open[view.name] = queues
+            self._update(queues, view)
         return queues
 
+    def recheck(self, name: str) -> asyncio.Task[None]:
+        """Refresh a topic before a record is refused. Refusals share a request, because there may be many."""
+        now = self._loop.time()
+        if name not in self._rechecks or now - self._rechecks[name][0] >= _REFRESH_SECONDS:
+            self._rechecks[name] = (now, self._cluster.refresh_soon((name,)))
+        return self._rechecks[name][1]
+
+    def activate(self, queues: TopicQueues) -> None:
+        """Open a topic that was just looked up."""
+        self.open[queues.name] = queues
+        self._schedule()
+
     def close(self, name: str) -> None:
-        """Metadata does not name the topic any more."""
+        """Make the topic's next record wait for a lookup."""
         self.open.pop(name, None)
+
+    def _is_stale(self, name: str) -> bool:
+        fetched_at = self._cluster.cache.fetched_at.get(name)
+        return fetched_at is None or self._loop.time() - fetched_at >= _REFRESH_SECONDS / 2
+
+    def _schedule(self) -> None:
+        if self._timer is None and self.open:
+            scale = sum(queues.count for queues in self.open.values()) / _PARTITIONS_PER_SECOND
+            self._timer = self._loop.call_later(_REFRESH_SECONDS * max(1.0, scale), self._refresh)
+
+    def _refresh(self) -> None:
+        self._timer = None
+        for name, queues in list(self.open.items()):
+            if not queues.used and queues.is_idle:
+                self.close(name)
+            elif self._is_stale(name):
+                self._cluster.refresh_soon((name,))
+            queues.used = False
+        self._schedule()
+
+    def _changed(self, name: str) -> None:
+        queues, view = self._all.get(name), self._cluster.cache.topics.get(name)
+        if queues is None or view is None:
+            self.close(name)
+            return
+        try:
+            self._update(queues, view)
+        except FlyqError:  # unknown partitioner: the next lookup raises it again
+            self.close(name)
+
+    def _update(self, queues: TopicQueues, view: TopicView) -> None:
+        self._machine.update(queues, view)
+        if queues.retired:
+            self._on_recreated()
+        if not self._partitioner and view.partitioner != queues.partitioner_name:
+            queues.partitioner = self._new_partitioner(view)
+            queues.partitioner_name = view.partitioner
+
+    def _new_partitioner(self, view: TopicView) -> Partitioner:
+        return PARTITIONERS.get(self._partitioner or view.partitioner or DEFAULT_PARTITIONER)(self._cluster.random)
 
     def _forget(self) -> None:
         """Let go of idle topics that metadata does not name. They may come back: with new numbers then."""
@@ -53,6 +137,7 @@ class Topics:
         gone = [name for name, queues in self._all.items() if name not in known and queues.is_idle]
         for name in gone:
             del self._all[name]
+            self._rechecks.pop(name, None)
             self.open.pop(name, None)
         if gone and self._machine.sequencer is not None:
             self._machine.sequencer.forgot()

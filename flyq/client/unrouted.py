@@ -1,33 +1,38 @@
-"""Records of topics whose partitions are not known yet: they wait in order until metadata has come."""
+"""Holds a producer's records, in order, while the metadata of their topic is fetched."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import TypeAlias
 
 from flyq.client.accumulator import Accumulator
 from flyq.client.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.cluster import Cluster
+from flyq.client.doubts import report
+from flyq.client.queues import TopicQueues
 from flyq.client.sender import Sender
-from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge
+from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
 from flyq.records.builder import record_size
 from flyq.records.message import Message, own_headers
 
 
-class _Line:
-    """What waits for one topic. Until it has gone on, its deliveries are the placeholder's."""
+class _Records:
+    """Consecutive records of one topic. Their deliveries refer to the placeholder until they are routed."""
 
-    __slots__ = ("placeholder", "records", "size", "task")
+    __slots__ = ("placeholder", "records", "size")
 
     def __init__(self, topic: str) -> None:
         self.placeholder = Batch(topic, -1, 0.0, 0.0)
         self.records: list[tuple[Delivery, Message, int | None]] = []
         self.size = 0
-        self.task: asyncio.Task[None] | None = None
+
+
+_Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
 
 
 class Unrouted:
-    """One producer's. `seconds` is how long a topic is looked for; `on_done` is called when there may be room."""
+    """One per producer. `seconds` limits a topic lookup; `on_done` is called when buffer space may be free."""
 
     def __init__(
         self, cluster: Cluster, machine: Accumulator, sender: Sender, seconds: float, on_done: Callable[[], None]
@@ -37,7 +42,10 @@ class Unrouted:
         self._sender = sender
         self._seconds = seconds
         self._on_done = on_done
-        self._lines: dict[str, _Line] = {}
+        self._loop = asyncio.get_running_loop()
+        self._pending: dict[str, list[_Entry]] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._stopped: FlyqError | None = None
 
     def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
         """Take a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull`, `ClientClosed`."""
@@ -47,68 +55,102 @@ class Unrouted:
             raise RecordTooLarge(f"a record of {size} bytes is larger than buffer_memory")
         if not self._machine.has_room(size):
             raise BufferFull("the buffer has no room while the topic is looked up; await room() or use send()")
-        line = self._lines.get(topic)
-        if line is None:
-            line = self._lines[topic] = _Line(topic)
-            line.task = self._cluster.spawn(self._route(topic, line), f"flyq-route-{topic}")
+        entries = self._entries(topic)
+        last = entries[-1] if entries else None
+        if not isinstance(last, _Records):
+            last = _Records(topic)
+            entries.append(last)
         if message.headers:
             message = Message(message.value, message.key, own_headers(message.headers), message.timestamp)
-        delivery = Delivery(line.placeholder, 0)
-        line.records.append((delivery, message, partition))
-        line.size += size
+        delivery = Delivery(last.placeholder, 0)
+        last.records.append((delivery, message, partition))
+        last.size += size
         self._machine.buffered += size
         return delivery
 
-    async def gone_on(self, topic: str | None = None) -> bool:
-        """Wait until no record waits for this topic (None = for any): all are in its queues, or have failed. False =
-        there was nothing to wait for."""
-        waited = False
-        while tasks := [
-            line.task
-            for name, line in self._lines.items()
-            if line.task is not None and not line.task.done() and topic in (None, name)
-        ]:
-            await asyncio.wait(tasks)
-            waited = True
-        return waited
+    def queues(self, topic: str) -> asyncio.Future[TopicQueues | FlyqError]:
+        """Look up a topic. A task awaiting the result resumes after earlier records are routed, before later ones."""
+        future: asyncio.Future[TopicQueues | FlyqError] = self._loop.create_future()
+        self._entries(topic).append(future)
+        return future
+
+    async def drain(self) -> None:
+        """Wait until every record added so far is routed or has failed."""
+        for future in [self.queues(topic) for topic in self._pending]:
+            await future
 
     def stop(self) -> None:
-        """The producer closes: what still waits fails."""
-        lines, self._lines = self._lines, {}
-        for line in lines.values():
-            if line.task is not None:
-                line.task.cancel()
-            self._fail(line, ClientClosed("the producer closed before the topic was known"))
+        """Fail all waiting records, because the producer is closing."""
+        self._stopped = ClientClosed("the producer closed before the topic was known")
+        for topic, task in list(self._tasks.items()):
+            task.cancel()
+            self._finish(topic, self._stopped)
 
-    async def _route(self, topic: str, line: _Line) -> None:
-        """Learn the topic, then append what has waited for that."""
+    def _entries(self, topic: str) -> list[_Entry]:
+        if topic not in self._pending:
+            self._sender.topics.close(topic)  # later records must not overtake
+            self._pending[topic] = []
+            self._tasks[topic] = self._cluster.spawn(self._route(topic), f"flyq-route-{topic}")
+        return self._pending[topic]
+
+    async def _route(self, topic: str) -> None:
+        await asyncio.sleep(0)  # with an eager task factory, the first entry has not been added yet
         try:
-            view = await self._cluster.topic(topic, timeout=self._seconds)
-            queues = self._sender.topics.take_up(view)
+            queues = await self._sender.topics.look_up(topic, self._seconds)
         except FlyqError as error:
-            if self._lines.get(topic) is line:
-                del self._lines[topic]
-                self._fail(line, error)
+            self._finish(topic, error)
             return
-        del self._lines[topic]
-        self._machine.buffered -= line.size
-        now = asyncio.get_running_loop().time()
-        for delivery, message, partition in line.records:
+        queues.users += 1
+        # Waiting tasks resume in the next loop iteration, so the records between them are scheduled likewise.
+        while not all(isinstance(entry, _Records) for entry in self._pending[topic]):
+            entries, self._pending[topic] = self._pending[topic], []
+            for entry in entries:
+                if isinstance(entry, _Records):
+                    self._loop.call_soon(self._release, entry, queues)
+                else:
+                    self._release(entry, queues)
+            await asyncio.sleep(0)
+        queues.users -= 1
+        self._sender.topics.activate(queues)
+        self._finish(topic, queues)
+
+    def _finish(self, topic: str, outcome: TopicQueues | FlyqError) -> None:
+        del self._tasks[topic]
+        for entry in self._pending.pop(topic):
+            self._release(entry, outcome)
+
+    def _release(self, entry: _Entry, outcome: TopicQueues | FlyqError) -> None:
+        outcome = self._stopped or outcome
+        if not isinstance(entry, _Records):
+            if not entry.done():
+                entry.set_result(outcome)
+            return
+        self._machine.buffered -= entry.size
+        if isinstance(outcome, FlyqError):
+            entry.placeholder.count = len(entry.records)
+            entry.placeholder.finish(-1, outcome)
+            report(self._cluster.events, [entry.placeholder])
+        else:
+            self._append(entry, outcome)
+        self._on_done()
+
+    def _append(self, entry: _Records, queues: TopicQueues) -> None:
+        now = self._loop.time()
+        failed: list[Batch] = []
+        for delivery, message, partition in entry.records:
             stamp = message.timestamp or 0
             try:
                 batch = self._machine.append(queues, message.key, message.value, message.headers, stamp, partition, now)
                 delivery._index = len(batch.values) - 1
-            except FlyqError as error:
-                batch = Batch(topic, -1, now, now)
-                batch.finish(-1, error)
+            except Exception as error:  # a custom partitioner may raise anything
+                reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
+                batch = Batch(queues.name, -1, now, now)
+                batch.count = 1
+                batch.finish(-1, reason)
+                failed.append(batch)
             delivery._batch = batch
-        waiters, line.placeholder.waiters = line.placeholder.waiters, []
+        waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()
-        self._on_done()
+        report(self._cluster.events, failed)
         self._sender.arm(now)
-
-    def _fail(self, line: _Line, error: FlyqError) -> None:
-        self._machine.buffered -= line.size
-        line.placeholder.finish(-1, error)
-        self._on_done()

@@ -117,7 +117,7 @@ class Client:
         batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
-        max_request_bytes: int = 4 * MIB,
+        max_request_bytes: int | None = None,
         compression: str = "none",
         delivery_timeout_ms: int = 120_000,
         partitioner: str = "",

@@ -143,13 +143,8 @@ class Delivery:
         if self._error is not None:
             return  # withdrawn
         try:
-            inner = producer.send_nowait(
-                self._topic,
-                self._value,
-                key=self._key,
-                headers=self._headers,
-                partition=self._partition,
-                timestamp=self._timestamp,
+            inner = producer._send_or_defer(
+                self._topic, self._value, self._key, self._headers, self._partition, self._timestamp
             )
         except BufferFull:
             raise

@@ -260,16 +260,28 @@ def test_the_buffer_is_bounded_by_bytes() -> None:
     assert acc.buffered == 0
 
 
-@pytest.mark.parametrize("limits", [{"limit": 500}, {"max_request_bytes": 500}, {"buffer_memory": 500}])
+@pytest.mark.parametrize("limits", [{"max_request_bytes": 500}, {"buffer_memory": 500}])
 def test_a_record_that_can_never_fit_is_too_large(limits: dict[str, int]) -> None:
-    limit = limits.pop("limit", 1 << 20)
     acc = machine(**({"batch_size": 400} | limits))
-    t = topic(acc, limit=limit)
+    t = topic(acc)
     most = 500 - EMPTY_SIZE - PER_RECORD
     with pytest.raises(RecordTooLarge):
         put(acc, t, bytes(most + 1))
     assert acc.buffered == 0 and acc.next_wakeup() == INF
     assert put(acc, t, bytes(most)).size == 500, "larger than batch_size: a batch of its own"
+
+
+def test_the_topic_limit_applies_to_the_encoded_size() -> None:
+    acc = machine()
+    t = topic(acc, limit=500)
+    fields: dict[str, Any] = {"key": b"k", "headers": [("h", b"1")]}
+    with pytest.raises(RecordTooLarge, match=r"max\.message\.bytes=500") as caught:
+        put(acc, t, bytes(500), **fields)
+    most = 1000 - caught.value.details["size"]
+    with pytest.raises(RecordTooLarge):
+        put(acc, t, bytes(most + 1), **fields)
+    assert acc.buffered == 0 and acc.next_wakeup() == INF
+    assert len(put(acc, t, bytes(most), **fields).seal(0)) == 500
 
 
 def test_sticky_records_go_on_when_a_batch_is_full_or_its_partition_idle() -> None:
