@@ -263,15 +263,15 @@ class Partition:
         context, log, now = self._context, self.log, self._shell.now()
         if self.replica.damage is not None:
             return False
-        more, start = False, log.log_start_offset
-        if self.replica.store.busy is None:
+        start = log.log_start_offset
+        more = await self._retain(now.wall_ms)  # first, because a roll needs disk space
+        if self.replica.store.busy is None and self._closed is None:
             log.expire_producers()
             if log.roll_due(now.wall_ms):
                 self.replica.roll()
-            elif self.leads:
-                more = self._retain(log, now.wall_ms)
-            self._shell.act()
-            await self._shell.runner.idle(self.id)
+                self._shell.act()
+                await self._shell.runner.idle(self.id)
+                more = await self._retain(now.wall_ms)
         if log.has_deleted and not log.closed:
             await context.run(log.purge_deleted, now.wall_ms)
         until = context.clock.monotonic() + REINDEX_SECONDS
@@ -281,9 +281,10 @@ class Partition:
                 break
         return more and log.log_start_offset > start
 
-    def _retain(self, log: Log, wall_ms: int) -> bool:
+    async def _retain(self, wall_ms: int) -> bool:
         """One step of retention; the choice is made first, so that appends are parked only when something goes."""
-        if len(log.segments) < 2:
+        log = self.log
+        if self._closed is not None or not self.leads or self.replica.store.busy is not None or len(log.segments) < 2:
             return False
         chosen = segments_to_delete(log, wall_ms)
         if not chosen.segments:
@@ -291,6 +292,8 @@ class Partition:
         leader = self._shell.fleet.leader(self.id)
         if leader.serving:
             leader.move_start(chosen.next_offset, self._shell.now())
+            self._shell.act()
+            await self._shell.runner.idle(self.id)
         return chosen.more
 
     async def swap(self, prepared: Prepared) -> bool:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
-from flyq.replica.outputs import MarkDamaged, MoveStart, Reset, SetAside, Step, Sync, Truncate
+from flyq.replica.outputs import MarkDamaged, MoveStart, Reset, Roll, SetAside, Step, Sync, Truncate
 from flyq.replica.steps import perform
 from flyq.storage.log import Log
 
@@ -100,7 +100,7 @@ class StepRunner:
             self._context.on_fatal(_defect(partition, step, error))
             return
         result = None if task.cancelled() else task.result()
-        if isinstance(step, MoveStart) and isinstance(result, int):
+        if isinstance(step, MoveStart | Roll) and isinstance(result, int):
             self._context.segments_deleted(result)
         if isinstance(step, MarkDamaged):
             self._context.damaged_copies += 1

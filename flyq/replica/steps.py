@@ -85,6 +85,12 @@ def _move_start(log: Log, marks: Marks, step: Any, wall_ms: int) -> int:
     return log.delete_segments(log.deletable_segments()).count
 
 
+def _roll(log: Log, marks: Marks, step: Any, wall_ms: int) -> int:
+    """A follower may roll after the leader has moved the log start past its active segment."""
+    log.roll()
+    return log.delete_segments(log.deletable_segments()).count
+
+
 def _swap(log: Log, marks: Marks, step: Any, wall_ms: int) -> bool:
     """S8. A full disk has changed nothing; the next pass tries again."""
     try:
@@ -119,7 +125,7 @@ _DO: dict[type[Step], Callable[[Log, Marks, Any, int], Any]] = {
     ReadAhead: _read_ahead,
     MarkUnflushed: lambda log, marks, step, wall_ms: marks.mark_unflushed([log.identity.partition_id]),
     MarkDamaged: lambda log, marks, step, wall_ms: marks.mark_damaged([log.identity.partition_id]),
-    Roll: lambda log, marks, step, wall_ms: log.roll(),
+    Roll: _roll,
     Prepare: lambda log, marks, step, wall_ms: log.prepare_append(step.size, wall_ms),
     BeginEpoch: lambda log, marks, step, wall_ms: log.begin_epoch(step.epoch, step.start),
     ForgetEpochs: lambda log, marks, step, wall_ms: log.forget_unused_epochs(),

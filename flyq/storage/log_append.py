@@ -13,6 +13,7 @@ from flyq.storage.log_cut import CUTS, LogCut
 from flyq.storage.log_types import AppendResult
 from flyq.storage.producer_check import judge
 from flyq.storage.producer_snapshot import drop_snapshots, snapshot_path, write_snapshot
+from flyq.storage.retention import roll_for_retention
 from flyq.storage.segment import ShortWrite
 
 _FLUSH_INDEX_AT = 512
@@ -48,7 +49,8 @@ class LogAppend(LogCut):
 
     def roll_due(self, now_ms: int) -> bool:
         """Is the active segment so old, or so full, that it should be rolled although nothing is appended?"""
-        return self._roll_is_due(0, now_ms)
+        active = self._active
+        return self._roll_is_due(0, now_ms) or roll_for_retention(active.info, active.since_ms, self.config, now_ms)
 
     def prepare_append(self, size: int, now_ms: int) -> None:
         """Worker: open the active file, or roll. Raises `StorageFull`, `StorageFailed`, `LogClosed`."""
@@ -191,6 +193,8 @@ class LogAppend(LogCut):
             self._fail(error, "appending")
         if not active.since_ms:
             active.since_ms = now_ms
+        if now_ms > active.written_ms:
+            active.written_ms = now_ms
         active.last_used = now_ms
         newest, offset = -1, base
         for at, header in batches:

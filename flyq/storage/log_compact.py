@@ -51,18 +51,18 @@ class LogCompact(LogCut):
         return outlook_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
 
     def _first_timestamp(self, dirty: list[Segment]) -> int:
-        """That of the first batch that no pass has seen."""
+        """That of the first batch that no pass has seen, capped by broker time."""
         if not dirty:
             return NO_TIMESTAMP
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
                 if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[COUNT]:
-                    return fields[7]
+                    return min(fields[7], dirty[0].since_ms or dirty[0].newest_ms)
         except (Damage, CorruptLog, FileNotFoundError):
             pass  # whoever compacts, or reads, meets it
         except OSError as error:
             self._read_failed(error)
-        return dirty[0].max_timestamp
+        return dirty[0].newest_ms
 
     def begin_compaction(
         self,
@@ -138,6 +138,7 @@ class LogCompact(LogCut):
                 return False
             self._promise(prepared)
             segments, fresh = self._segments, prepared.segment
+            fresh.written_ms = max(segment.written_ms for segment in prepared.sources)
             self._set_segments((*segments[:at], fresh, *segments[at + len(prepared.sources) :]))
             for segment in prepared.sources:
                 segment.retire()

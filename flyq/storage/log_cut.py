@@ -69,7 +69,7 @@ class LogCut(LogCore):
     def _shortened(self, segment: Segment, offset: int) -> Segment:
         """What `segment` will be when it ends before the batch that holds `offset`; nothing is changed."""
         fresh = self._new_segment(segment.base_offset)
-        fresh.since_ms = segment.since_ms
+        fresh.since_ms, fresh.written_ms = segment.since_ms, segment.written_ms
         if segment.index.tag == fresh.index.tag and isinstance(fresh.index, ActiveIndex):
             with contextlib.suppress(IndexDamaged):  # then it is built from the log
                 fresh.index.load(*segment.index.raw(), below=offset - segment.base_offset - 1)

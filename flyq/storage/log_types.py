@@ -66,7 +66,7 @@ class RecoveryReport(msgspec.Struct):
 
 class SegmentInfo(NamedTuple):
     """A segment from outside: offsets [base_offset, next_offset), bytes of its log file, largest timestamp in ms
-    (-1 = no records). Only sealed segments may be deleted."""
+    (-1 = no records), capped at the broker time of the last append. Only sealed segments may be deleted."""
 
     base_offset: int
     next_offset: int

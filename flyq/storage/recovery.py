@@ -91,6 +91,8 @@ class Recovery:
             self._report.removed.append(f"leader epochs at or beyond {end}")
         self._remove_leftovers(bases)
         segments = (*sealed, active)
+        for segment in segments:
+            segment.recover_written_ms(self._clock.wall_ms())
         producers = self._producers(segments, end)
         state = self._settled(state, active)
         self._report.recovery_offset = point

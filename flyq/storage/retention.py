@@ -15,6 +15,9 @@ from flyq.storage.log_types import SegmentInfo
 
 MAX_SEGMENTS_PER_STEP = 64
 """Deleted in one step: each takes a rename, and the owner keeps appends parked meanwhile."""
+EXPIRED_ROLL_MS = 5 * 60 * 1000
+"""How long a segment of records that arrived already expired stays active. A backfill would otherwise be deleted before
+a running consumer has read it. This is the interval at which Kafka checks retention."""
 
 
 class RetentionStrategy(Protocol):
@@ -52,6 +55,15 @@ class KeepAll:
 RETENTION_STRATEGIES: Registry[RetentionStrategy] = Registry("retention")
 RETENTION_STRATEGIES.register("time-and-size", TimeAndSize())
 RETENTION_STRATEGIES.register("none", KeepAll())
+
+
+def roll_for_retention(active: SegmentInfo, since_ms: int, config: TopicConfig, now_ms: int) -> bool:
+    """Return whether the active segment, first written at `since_ms`, must be sealed for retention.ms to apply."""
+    if not active.size or not config.deletes or config.retention_ms == FOREVER or config.retention_strategy == "none":
+        return False
+    open_ms = now_ms - since_ms
+    expired = active.max_timestamp < now_ms - config.retention_ms
+    return open_ms > config.retention_ms or (expired and open_ms >= EXPIRED_ROLL_MS)
 
 
 def deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> list[SegmentInfo]:

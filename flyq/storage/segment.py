@@ -63,6 +63,8 @@ class Segment:
         self.max_timestamp = NO_TIMESTAMP
         self.since_ms = 0
         """Wall clock of the first append, 0 = none."""
+        self.written_ms = 0
+        """Broker time at or after the last append, 0 = unknown."""
         self.last_used = 0
         self.sealed = False
         self.retired = False
@@ -104,8 +106,22 @@ class Segment:
 
     @property
     def info(self) -> SegmentInfo:
-        """The segment from outside."""
-        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.max_timestamp, self.sealed)
+        """The segment as retention and compaction see it."""
+        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms, self.sealed)
+
+    @property
+    def newest_ms(self) -> int:
+        """The time from which the segment ages: its largest timestamp, capped at the time of the last append."""
+        return min(self.max_timestamp, self.written_ms) if self.written_ms else self.max_timestamp
+
+    def recover_written_ms(self, now_ms: int) -> None:
+        """Set `written_ms` after a restart.
+
+        The file's modification time is used only against a future timestamp, because a copy or a restore can falsify
+        it. It is not capped at `now_ms`: a broker that starts before its clock is set would later expire everything.
+        """
+        modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
+        self.written_ms = modified_ms if modified_ms > 0 else now_ms
 
     # -- files ----------------------------------------------------------------------------------------------
 

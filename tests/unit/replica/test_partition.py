@@ -248,6 +248,17 @@ async def test_retention_by_time_rolls_and_deletes(bench: Bench) -> None:
     assert len(partition.log.segments) == 1
 
 
+async def test_retention_does_not_wait_for_segment_ms(bench: Bench) -> None:
+    partition = await bench.partition(retention_ms=1000)
+    for count in (1, 2, 3):
+        await outcome(produce(partition, [b"a"]))
+        await partition.housekeeping()
+        assert partition.log_start_offset == count - 1
+        bench.clock.advance(2)
+        await partition.housekeeping()
+        assert partition.log_start_offset == count
+
+
 async def test_flush_policy_changes_while_running(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, [b"a"]))

@@ -1,0 +1,91 @@
+"""Retention and compaction with record timestamps far from broker time."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from flyq.records.builder import encode_batch
+from flyq.replica.outputs import Roll
+from flyq.replica.steps import perform
+from flyq.storage.log import Log
+from flyq.storage.retention import EXPIRED_ROLL_MS, segments_to_delete
+from tests.unit.storage.log_helpers import NOW, batch, config, new_log, put, reopen
+
+FUTURE = NOW * 1000
+
+
+def sealed_log(root: Path, timestamp: int = FUTURE, **settings: Any) -> Log:
+    log = new_log(root, config(retention_ms=1000, **settings))
+    for _ in range(2):
+        put(log, encode_batch([timestamp], [b"key"], [b"value"]))
+    log.roll()
+    log.high_watermark = 2
+    return log
+
+
+def expires_after(log: Log, time_ms: int) -> bool:
+    return [segments_to_delete(log, now).segments for now in (time_ms, time_ms + 1)] == [0, 1]
+
+
+def test_a_future_timestamp_is_kept_and_does_not_block_retention(tmp_path: Path) -> None:
+    log = sealed_log(tmp_path)
+    assert expires_after(log, NOW + 1000)
+    assert log.describe().segments[0].max_timestamp == FUTURE
+    assert log.offset_for_timestamp(FUTURE, 2) == (0, FUTURE)
+
+
+@pytest.mark.parametrize(
+    ("timestamp", "modified", "ages_from"),
+    [(FUTURE, NOW - 5000, NOW - 5000), (FUTURE, NOW + 5000, NOW + 5000), (FUTURE, 0, NOW), (NOW - 10, 1000, NOW - 10)],
+)
+def test_age_after_a_restart(tmp_path: Path, timestamp: int, modified: int, ages_from: int) -> None:
+    log = sealed_log(tmp_path, timestamp)
+    os.utime(min(Path(log.folder).glob("*.log")), (0, modified // 1000))
+    assert expires_after(reopen(log, clean=True), ages_from + 1000)
+
+
+def test_a_future_timestamp_does_not_block_compaction(tmp_path: Path) -> None:
+    log = sealed_log(tmp_path, cleanup_policy="compact,delete", min_compaction_lag_ms=100, max_compaction_lag_ms=200)
+    assert not log.compaction_view(NOW + 99).segments
+    assert log.compaction_view(NOW + 100).dirty_since_ms == NOW
+    compaction = log.begin_compaction(1, NOW + 100, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
+    compaction.learn()
+    assert [log.swap(prepared) for prepared in compaction.rewrite()] == [True]
+    assert expires_after(log, NOW + 1000)
+
+
+def test_steady_appends_do_not_keep_the_segment_active(tmp_path: Path) -> None:
+    log = new_log(tmp_path, config(retention_ms=1000))
+    for now in (NOW, NOW + 1000):
+        put(log, batch(timestamp=now), now_ms=now)
+    assert not log.roll_due(NOW + 1000)
+    assert log.roll_due(NOW + 1001)
+
+
+def test_records_that_arrive_expired_stay_briefly(tmp_path: Path) -> None:
+    log = new_log(tmp_path)
+    put(log, batch(timestamp=0))
+    assert not log.roll_due(NOW + EXPIRED_ROLL_MS - 1)
+    assert log.roll_due(NOW + EXPIRED_ROLL_MS)
+
+
+@pytest.mark.parametrize(
+    "settings", [{"retention_ms": -1}, {"cleanup_policy": "compact"}, {"retention_strategy": "none"}]
+)
+def test_no_roll_without_retention_by_time(tmp_path: Path, settings: dict[str, Any]) -> None:
+    log = new_log(tmp_path, config(**({"retention_ms": 1000} | settings)))
+    put(log, batch(timestamp=0))
+    assert not log.roll_due(NOW + EXPIRED_ROLL_MS)
+
+
+def test_a_follower_that_rolls_after_its_leader_deletes_the_segment(tmp_path: Path) -> None:
+    log = new_log(tmp_path)
+    put(log, batch())
+    log.advance_log_start(1)
+    assert perform(log, Mock(), Roll(), NOW) == 1
+    assert log.size_bytes == 0
