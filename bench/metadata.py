@@ -18,7 +18,7 @@ from collections.abc import Callable
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands import BrokerEndpoint, Command, CreateTopic, FenceBroker, RegisterBroker, encode_command
 from flyq.metadata.machine import MetadataMachine
-from flyq.raft.single import SingleNode
+from flyq.raft.standalone import StandaloneNode
 
 CLUSTER = "bench"
 RUNS = 5
@@ -49,10 +49,10 @@ def resident_mib() -> float:
         return int(file.read().split()[1]) * resource.getpagesize() / (1 << 20)
 
 
-def node_of(folder: str, *, create: bool = False) -> SingleNode:
+def node_of(folder: str, *, create: bool = False) -> StandaloneNode:
     """A node over `folder`."""
     machine = MetadataMachine(CLUSTER)
-    return SingleNode(OsFileSystem(), folder, machine, cluster_id=CLUSTER, on_failure=print, create=create)
+    return StandaloneNode(OsFileSystem(), folder, machine, cluster_id=CLUSTER, on_failure=print, create=create)
 
 
 async def start_ms(folder: str) -> float:
@@ -76,14 +76,7 @@ async def node_rows(wanted: list[Command]) -> list[tuple[str, str]]:
         made = (time.perf_counter() - began) * 1000 / len(wanted)
         await node.stop()
         journal = statistics.median([await start_ms(f"{folder}/raft") for _ in range(RUNS)])
-        node = SingleNode(
-            OsFileSystem(),
-            f"{folder}/raft",
-            MetadataMachine(CLUSTER),
-            cluster_id=CLUSTER,
-            on_failure=print,
-            create=False,
-        )
+        node = node_of(f"{folder}/raft")
         await node.start()
         await node.take_snapshot()
         await node.stop()

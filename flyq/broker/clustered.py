@@ -5,24 +5,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster_consensus import Calls, ClusterConsensus
-from flyq.broker.footing import Ground, Links, Partitions
-from flyq.broker.joining import Joining
+from flyq.broker.footing import ControlPlane, ControlPlaneContext, Links, Partitions
+from flyq.broker.joining import BrokerRegistrar
 from flyq.broker.membership import Membership
-from flyq.broker.metadata_watch import MetadataWatch, Told
+from flyq.broker.metadata_watch import MetadataWatch
 from flyq.broker.peer_door import CallHandler, PeerDoor
 from flyq.broker.proposals import Proposals
-from flyq.broker.raft_view import NodeRaft, RaftView
-from flyq.broker.services import Bounded, PeerCalls
-from flyq.metadata.commands import BrokerEndpoint, Command, FenceBroker, encode_command
-from flyq.metadata.machine import MetadataMachine
-from flyq.model.errors import FlyqError
+from flyq.broker.raft_view import NodeRaft
+from flyq.metadata.commands import BrokerEndpoint, FenceBroker, encode_command
+from flyq.model.errors import CorruptState, FlyqError
 from flyq.raft.cluster import ClusterNode
+from flyq.raft.journal_format import RESTORE
 from flyq.raft.machine_types import RaftConfig
-from flyq.raft.seam import Applied, Consensus
+from flyq.raft.seam import Applied
 from flyq.raft.transport import Refusal, Transport
 from flyq.replica.lease import Lease
 from flyq.replica.peer_calls import Method
@@ -64,83 +63,79 @@ class ClusterParts(NamedTuple):
     endpoint: BrokerEndpoint
 
 
-class Clustered:
-    """See `footing.Footing`."""
+class ClusterControlPlane(ControlPlane):
+    """The control plane of a broker that is listed in `cluster.brokers`."""
 
-    def __init__(self, ground: Ground, parts: ClusterParts) -> None:
-        self._ground = ground
+    def __init__(self, context: ControlPlaneContext, parts: ClusterParts) -> None:
+        super().__init__(context)
         self._parts = parts
-        self._me = ground.broker_id
+        self._me = context.broker_id
         self._others = [voter for voter in parts.voters if voter != self._me]
-        self.machine = MetadataMachine(ground.cluster_id)
         self._node = ClusterNode(
-            ground.fs,
-            f"{ground.data_dir}/raft",
+            context.fs,
+            self._raft_dir,
             self.machine,
             parts.raft,
-            cluster_id=ground.cluster_id,
-            config=RaftConfig(node_id=ground.broker_id, voters=parts.voters),
-            on_failure=ground.on_failure,
-            incarnation=ground.logs.life.incarnation,
-            clock=ground.clock,
+            cluster_id=context.cluster_id,
+            config=RaftConfig(node_id=context.broker_id, voters=parts.voters),
+            on_failure=context.on_failure,
+            incarnation=context.logs.life.incarnation,
+            clock=context.clock,
         )
-        self._node.disk.on_sync = ground.on_journal_sync
-        self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, ground.make_room)
-        self.consensus: Consensus = self._consensus
-        self.raft: RaftView = NodeRaft(self._node)
-        self.frames: FrameSender | None = parts.network
-        self.calls: PeerCalls | None = parts.network
-        self.bounded: Callable[[float], Bounded] | None = self._consensus.within
-        self._watch = MetadataWatch(self._node, self.machine, self._me, ground.on_failure, self._saw_incarnation)
+        self._node.disk.on_sync = context.on_journal_sync
+        self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
+        self.consensus = self._consensus
+        self.raft = NodeRaft(self._node)
+        self.frames = parts.network
+        self.calls = parts.network
+        self.bounded = self._consensus.within
+        self._watch = MetadataWatch(self._node, self.machine, self._me, context.on_failure, self._saw_incarnation)
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
         self._judgements = Proposals(self._consensus.propose_here)
         self._membership = Membership(
-            self._node, parts.network, ground.clock, lambda: self.machine.image, self._judgements
+            self._node, parts.network, context.clock, lambda: self.machine.image, self._judgements
         )
         self._door = PeerDoor(self._membership.peer_refused)
         self._door.serve(Method.BEAT, self._membership.answer_beat)
         self._door.serve(Method.PROPOSE, self._consensus.answer_propose)
         self._door.serve(Method.BARRIER, self._consensus.answer_barrier)
         self._lease: Lease | None = None
-        self._joining: Joining | None = None
+        self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False
 
     # -- start ----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """See `Footing`. Raft takes part from now on; replication only after `join` (B1)."""
-        await self._node.start()
+        """See `ControlPlane`. Raft takes part from now on; replication only after `join` (B1)."""
+        context, journal = self._context, f"{self._raft_dir}/journal"
+        if not self._others and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
+            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
+        await super().start()
         self._started = True
-        self._watch.started()
         await self._parts.network.start(self._door)
         self._membership.start()
 
     def follow(self, partitions: Partitions) -> None:
-        """See `Footing`."""
-        self._watch.follow(partitions)
+        """See `ControlPlane`."""
+        super().follow(partitions)
         self._door.partitions = partitions
 
-    def tell(self, told: Told) -> None:
-        """See `Footing`."""
-        self._watch.tell(told)
-
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """See `Footing`. Heartbeats begin with it: whoever judges must not take the new life for the silence of the
-        old one."""
-        ground = self._ground
-        joining = self._joining = Joining(
-            ground.logs,
+        """See `ControlPlane`. Heartbeats start first, so that the controller does not fence the new incarnation."""
+        context = self._context
+        registrar = self._registrar = BrokerRegistrar(
+            context.logs,
             self._me,
             lambda: self.machine.image,
-            ground.clock,
+            context.clock,
             lambda command: self._propose(command, REGISTER_SECONDS),
-            make_room=ground.make_room,
+            make_room=context.make_room,
             on_raised=self._live,
         )
-        self._live(ground.logs.life)
-        await joining.join({**endpoints, "peer": self._parts.endpoint}, rack, report)
+        self._live(context.logs.life)
+        await registrar.join({**endpoints, "peer": self._parts.endpoint}, rack, report)
         self._joined = True
-        self._watch.registered(ground.logs.life)
+        self._watch.registered(context.logs.life)
         await self._membership.answered(ANSWER_SECONDS)  # or its first requests would find no lease
         return self._lease
 
@@ -164,16 +159,12 @@ class Clustered:
     async def _propose(self, command: bytes, seconds: float) -> Applied:
         return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)
 
-    def propose(self, command: Command) -> None:
-        """See `Footing`."""
-        self._proposals(command)
-
     def serve(self, method: Method, handler: CallHandler) -> None:
-        """See `Footing`."""
+        """See `ControlPlane`."""
         self._door.serve(method, handler)
 
     def not_ready(self) -> Sequence[str]:
-        """See `Footing`."""
+        """See `ControlPlane`."""
         reasons = []
         away = [peer for peer in self._others if not self._parts.network.connected(peer)]
         if not self._in_majority():
@@ -187,17 +178,17 @@ class Clustered:
                 "must answer for that; if one is gone for good, see docs/runbook.md#no-controller"
             )
         if not self._joined:
-            reason = self._joining.reason if self._joining is not None else "its logs are being recovered"
+            reason = self._registrar.reason if self._registrar is not None else "its logs are being recovered"
             return [*reasons, f"the broker is not registered in the cluster: {reason}"]
         image = self.machine.image
         if self._me in image.fenced:
             reasons.append("the cluster counts this broker as gone: its heartbeats did not reach the metadata's leader")
-        elif self._lease is not None and not self._lease.held(self._ground.clock.monotonic()):
+        elif self._lease is not None and not self._lease.held(self._context.clock.monotonic()):
             reasons.append("the metadata's leader does not answer this broker's heartbeats")
         return reasons
 
     def links(self) -> Links:
-        """See `Footing`."""
+        """See `ControlPlane`."""
         network = self._parts.network
         connected = sum(network.connected(peer) for peer in self._others)
         return Links(len(self._parts.voters), connected, sum(network.refused[reason] for reason in _STRANGERS))
@@ -209,29 +200,27 @@ class Clustered:
     # -- the end --------------------------------------------------------------------------------------------
 
     def has_heirs(self) -> bool:
-        """See `Footing`."""
+        """See `ControlPlane`."""
         image = self.machine.image
         live = [broker for broker in self._others if broker in image.brokers and broker not in image.fenced]
         return self._in_majority() and bool(live)
 
     async def leave(self, timeout: float) -> None:
-        """See `Footing`. A broker that says that it goes is waited for by nobody: without it every in-sync replica of
-        it would hold up acknowledgements for a session."""
+        """See `ControlPlane`. Otherwise its in-sync replicas would delay acknowledgements for a session timeout."""
         if not self._joined:
             return
         self._membership.fall_silent()
-        fence = FenceBroker(self._me, self._ground.logs.life.incarnation)
+        fence = FenceBroker(self._me, self._context.logs.life.incarnation)
         try:
             await self._propose(encode_command(fence), timeout)
         except FlyqError as error:
             _log.warning("the others will notice by themselves that this broker is gone: %s", error.message)
 
     async def stop(self) -> None:
-        """See `Footing`."""
+        """See `ControlPlane`."""
         await self._membership.stop()
-        await self._proposals.stop()
         await self._judgements.stop()
         try:
-            await self._consensus.stop()
+            await super().stop()
         finally:
             await self._parts.network.stop()

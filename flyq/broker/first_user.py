@@ -10,7 +10,7 @@ import asyncio
 import logging
 import secrets
 
-from flyq.broker.footing import Footing
+from flyq.broker.footing import ControlPlane
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands import Command, SetFeatureLevel, encode_command
@@ -25,11 +25,11 @@ _log = logging.getLogger("flyq.broker")
 _PAUSE = 0.2
 
 
-async def admit_first_user(path: str, footing: Footing, fs: FileSystem, clock: Clock) -> str:
+async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSystem, clock: Clock) -> str:
     """Returns when access control was set up: the user's name, or nothing if that was done before. `path`: the
     file with the user (`security.verifier`); empty = this cluster is not to ask. Raises `ConfigError` for a file that
     cannot be used, and what is not worth a retry."""
-    if not path or _is_set(footing):
+    if not path or _is_set(control_plane):
         return ""
     try:
         name, credential = read_verifier((await asyncio.to_thread(fs.read_bytes, path, limit=KIB)).decode("ascii"))
@@ -39,20 +39,20 @@ async def admit_first_user(path: str, footing: Footing, fs: FileSystem, clock: C
         raise ConfigError(f"{path}: {error.message}") from None
     scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
     switch = SwitchSecurity(True, secrets.token_bytes(32), clock.wall_ms(), name, scram, first=True)
-    while not _is_set(footing):
-        level = footing.machine.image.feature_level
-        await _try(footing, SetFeatureLevel(SECURITY_LEVEL) if level < SECURITY_LEVEL else switch)
+    while not _is_set(control_plane):
+        level = control_plane.machine.image.feature_level
+        await _try(control_plane, SetFeatureLevel(SECURITY_LEVEL) if level < SECURITY_LEVEL else switch)
     _log.info("the cluster asks who everybody is; its first user is %s", name)
     return name
 
 
-def _is_set(footing: Footing) -> bool:
-    return footing.machine.image.security.index > 0
+def _is_set(control_plane: ControlPlane) -> bool:
+    return control_plane.machine.image.security.index > 0
 
 
-async def _try(footing: Footing, command: Command) -> None:
+async def _try(control_plane: ControlPlane, command: Command) -> None:
     try:
-        outcome = (await footing.consensus.propose(encode_command(command))).result
+        outcome = (await control_plane.consensus.propose(encode_command(command))).result
         error = outcome.reply.error() if isinstance(outcome, Outcome) else None
         if error is not None:
             raise error

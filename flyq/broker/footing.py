@@ -1,14 +1,12 @@
-"""What a broker stands on: the metadata that it follows, alone or with others. The broker's life (`lifecycle`) is the
-same on both footings; here is what differs: who agrees on commands, who holds the lease, whom it leaves behind.
-"""
+"""The control plane: a broker's Raft node, the metadata that it applies, and the broker's registration."""
 
 from __future__ import annotations
 
-import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from flyq.broker.joining import Joining
+from flyq.broker.joining import BrokerRegistrar
 from flyq.broker.metadata_watch import MetadataWatch, Told
 from flyq.broker.peer_door import CallHandler, FrameReceiver
 from flyq.broker.proposals import Proposals
@@ -20,9 +18,9 @@ from flyq.metadata.commands import BrokerEndpoint, Command
 from flyq.metadata.delta import Delta
 from flyq.metadata.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
-from flyq.model.errors import ConfigError, FlyqError
+from flyq.model.errors import FlyqError
 from flyq.raft.seam import Consensus
-from flyq.raft.single import SingleNode
+from flyq.raft.standalone import StandaloneNode
 from flyq.replica.lease import Lease
 from flyq.replica.peer_calls import Method
 from flyq.replica.shell import FrameSender
@@ -30,8 +28,8 @@ from flyq.storage.manager import LogManager
 from flyq.storage.open_report import OpenReport
 
 
-class Ground(NamedTuple):
-    """What both footings are made of. `on_failure` ends the broker."""
+class ControlPlaneContext(NamedTuple):
+    """What a control plane needs from its broker. `on_failure` stops the broker."""
 
     fs: FileSystem
     clock: Clock
@@ -42,7 +40,7 @@ class Ground(NamedTuple):
     on_failure: Callable[[FlyqError], None]
     make_room: Callable[[], bool]
     on_journal_sync: Callable[[float], None] = lambda seconds: None
-    """Hears, in any thread, how long writes of the metadata's journal took."""
+    """Called with the seconds that each write to the metadata journal took."""
 
 
 class Links(NamedTuple):
@@ -60,146 +58,99 @@ class Partitions(FrameReceiver, Protocol):
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 
 
-class Footing(Protocol):
-    """Order of calls: `start`, `follow`, `join`, ... `leave`, `stop`."""
+class ControlPlane(ABC):
+    """Order of calls: `start`, `follow`, `join`, ... `leave`, `stop`. The defaults suit a broker without peers."""
 
-    machine: MetadataMachine
     consensus: Consensus
     raft: RaftView
-    frames: FrameSender | None
-    calls: PeerCalls | None
-    bounded: Callable[[float], Bounded] | None
-
-    async def start(self) -> None:
-        """Load the metadata and take part (B1). Raises as `Consensus.start`, and `ConfigError`."""
-        ...
-
-    def follow(self, partitions: Partitions) -> None:
-        """From now on they hear of every change, and of what comes from other brokers."""
-        ...
-
-    def tell(self, told: Told) -> None:
-        """It hears of every change from now on, too."""
-        ...
-
-    async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """B1: returns when this life is registered; the lease that it holds (None = nobody else can lead)."""
-        ...
-
-    def propose(self, command: Command) -> None:
-        """Send a command on its way, without waiting (R6)."""
-        ...
-
-    def serve(self, method: Method, handler: CallHandler) -> None:
-        """Calls of other brokers go there."""
-        ...
-
-    def has_heirs(self) -> bool:
-        """Can anybody take over what this broker leads?"""
-        ...
-
-    async def leave(self, timeout: float) -> None:
-        """B4: nobody waits for this broker any more; its partitions have other leaders by now."""
-        ...
-
-    async def stop(self) -> None:
-        """The end of metadata; idempotent."""
-        ...
-
-    def not_ready(self) -> Sequence[str]:
-        """Why it cannot serve as a part of the cluster."""
-        ...
-
-    def links(self) -> Links:
-        """To the other brokers."""
-        ...
-
-
-class Alone:
-    """A broker without others: it agrees with itself."""
-
     frames: FrameSender | None = None
     calls: PeerCalls | None = None
     bounded: Callable[[float], Bounded] | None = None
+    _watch: MetadataWatch
+    _proposals: Proposals
 
-    def __init__(self, ground: Ground) -> None:
-        self._ground = ground
-        self.machine = MetadataMachine(ground.cluster_id)
-        self._node = SingleNode(
-            ground.fs,
-            f"{ground.data_dir}/raft",
-            self.machine,
-            cluster_id=ground.cluster_id,
-            on_failure=ground.on_failure,
-            node_id=ground.broker_id,
-            # RF18: an emptied folder is a new one only while this broker owns nothing
-            create=not ground.logs.owned,
-            clock=ground.clock,
-            on_sync=ground.on_journal_sync,
-        )
-        self.consensus: Consensus = self._node
-        self.raft: RaftView = SingleRaft(self._node)
-        self._watch = MetadataWatch(self._node, self.machine, ground.broker_id, ground.on_failure)
-        self._proposals = Proposals(self._node.propose)
+    def __init__(self, context: ControlPlaneContext) -> None:
+        self._context = context
+        self._raft_dir = f"{context.data_dir}/raft"
+        self.machine = MetadataMachine(context.cluster_id)
 
     async def start(self) -> None:
-        """See `Footing`."""
-        ground = self._ground
-        if await asyncio.to_thread(ground.fs.exists, f"{ground.data_dir}/raft/term"):
-            raise ConfigError(
-                f"{ground.data_dir} is the data of one broker of a cluster: cluster.brokers must name all of them, as "
-                "in the configuration that flyq admin cluster init made; alone it could only lose what they agree on"
-            )
-        await self._node.start()
+        """Load the metadata and start Raft (B1). Raises as `Consensus.start`, and `ConfigError`."""
+        await self.consensus.start()
         self._watch.started()
 
     def follow(self, partitions: Partitions) -> None:
-        """See `Footing`."""
+        """Pass every metadata change, and frames from other brokers, to `partitions`."""
         self._watch.follow(partitions)
 
     def tell(self, told: Told) -> None:
-        """See `Footing`."""
+        """Call `told` after every metadata change."""
         self._watch.tell(told)
 
+    @abstractmethod
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """See `Footing`."""
-        ground = self._ground
-        joining = Joining(
-            ground.logs,
-            ground.broker_id,
-            lambda: self.machine.image,
-            ground.clock,
-            self._node.propose,
-            make_room=ground.make_room,
-            patient=False,
-        )
-        await joining.join(endpoints, rack, report)
-        self._watch.registered(ground.logs.life)
-        return None
+        """Register this incarnation (B1). Returns its lease, or None if no other broker can lead."""
 
     def propose(self, command: Command) -> None:
-        """See `Footing`."""
+        """Propose a command without waiting for the result (R6)."""
         self._proposals(command)
 
-    def serve(self, method: Method, handler: CallHandler) -> None:
-        """See `Footing`: nobody calls."""
+    def serve(self, method: Method, handler: CallHandler) -> None:  # noqa: B027
+        """Route calls from other brokers to `handler`."""
 
     def has_heirs(self) -> bool:
-        """See `Footing`."""
+        """Whether another broker can take over the partitions that this one leads."""
         return False
 
-    async def leave(self, timeout: float) -> None:
-        """See `Footing`: nobody else is there."""
+    async def leave(self, timeout: float) -> None:  # noqa: B027
+        """Notify the other brokers that this one is stopping, after its partitions have new leaders (B4)."""
 
     async def stop(self) -> None:
-        """See `Footing`."""
+        """Stop Raft; idempotent."""
         await self._proposals.stop()
-        await self._node.stop()
+        await self.consensus.stop()
 
     def not_ready(self) -> Sequence[str]:
-        """See `Footing`."""
+        """The reasons why the broker cannot serve as a member of its cluster."""
         return ()
 
     def links(self) -> Links:
-        """See `Footing`."""
+        """The connections to the other brokers."""
         return Links(1, 0, 0)
+
+
+class StandaloneControlPlane(ControlPlane):
+    """A cluster of one. It has no heartbeats and no lease, so a pause never fences the broker."""
+
+    def __init__(self, context: ControlPlaneContext) -> None:
+        super().__init__(context)
+        self.consensus = node = StandaloneNode(
+            context.fs,
+            self._raft_dir,
+            self.machine,
+            cluster_id=context.cluster_id,
+            on_failure=context.on_failure,
+            node_id=context.broker_id,
+            create=not context.logs.owned,  # with partitions, an empty directory means lost metadata (RF18)
+            clock=context.clock,
+        )
+        node.disk.on_sync = context.on_journal_sync
+        self.raft = SingleRaft(node)
+        self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
+        self._proposals = Proposals(node.propose)
+
+    async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
+        """See `ControlPlane`."""
+        context = self._context
+        registrar = BrokerRegistrar(
+            context.logs,
+            context.broker_id,
+            lambda: self.machine.image,
+            context.clock,
+            self.consensus.propose,
+            make_room=context.make_room,
+            patient=False,
+        )
+        await registrar.join(endpoints, rack, report)
+        self._watch.registered(context.logs.life)
+        return None

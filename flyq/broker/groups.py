@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.broker.footing import Footing
+from flyq.broker.footing import ControlPlane
 from flyq.broker.group_shell import GroupShell
 from flyq.broker.offsets_logs import OffsetsLogs
 from flyq.host.clock import Clock
@@ -15,15 +15,15 @@ class Groups:
 
     def __init__(
         self,
-        footing: Footing,
+        control_plane: ControlPlane,
         partitions: PartitionManager,
         clock: Clock,
         broker_id: int,
         cluster_id: str,
         lease: Lease | None,
     ) -> None:
-        image = footing.machine.image
-        self._footing = footing
+        image = control_plane.machine.image
+        self._control_plane = control_plane
         self._opened = partitions.internal_logs
         self.logs = OffsetsLogs(partitions.context, cluster_id)
         self.shell = GroupShell(
@@ -31,14 +31,14 @@ class Groups:
             image,
             clock,
             lambda: lease is None or lease.held(clock.monotonic()),
-            footing.consensus.propose,
+            control_plane.consensus.propose,
         )
-        footing.tell(self.logs.changed)
-        footing.tell(self.shell.changed)
+        control_plane.tell(self.logs.changed)
+        control_plane.tell(self.shell.changed)
 
     async def start(self) -> None:
         """Take the logs over. Raises `StorageFailed`."""
-        await self.logs.start(self._footing.machine.image, self._opened)
+        await self.logs.start(self._control_plane.machine.image, self._opened)
 
     async def stop_requests(self) -> None:
         """Answer everybody who waits."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from flyq.broker.footing import Footing
+from flyq.broker.footing import ControlPlane
 from flyq.broker.health import HealthFacts
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
@@ -63,7 +63,9 @@ class Guards:
         self._known: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
 
-    def start(self, registry: ConnectionRegistry, footing: Footing, facts: Callable[[], HealthFacts]) -> None:
+    def start(
+        self, registry: ConnectionRegistry, control_plane: ControlPlane, facts: Callable[[], HealthFacts]
+    ) -> None:
         """`facts`: what damage is read from."""
         self._registry = registry
         self._facts = facts
@@ -71,8 +73,8 @@ class Guards:
         settings = self._settings
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
         self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")
-        self._use(footing.machine.image)
-        footing.tell(self._changed)
+        self._use(control_plane.machine.image)
+        control_plane.tell(self._changed)
         self._look()
 
     async def stop(self) -> None:

@@ -30,7 +30,7 @@ LEVEL = OWNERS_LEVEL
 """Highest feature level that this version knows (M9)."""
 
 
-class Joining:
+class BrokerRegistrar:
     """One start of one broker. `propose` replicates a command; `make_room` frees the ballast of a full disk (S7);
     `on_raised` is told when the life has another number. `reason`: why it is not registered yet."""
 

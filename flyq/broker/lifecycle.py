@@ -5,7 +5,7 @@ and serve. Until then every request is answered `NotReady`. Stop: others lead wh
 requests under way finish, metadata stops, logs are flushed, the clean-shutdown file is the last thing written. A failed
 disk ends the broker with its reason; nothing is retried, and the stop counts as a crash.
 
-What differs for a broker alone and one among others is `footing`.
+A standalone broker and a cluster member differ only in their `ControlPlane`.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from flyq.broker.about import DescribeBrokerHandler
 from flyq.broker.all_partitions import AllPartitions
-from flyq.broker.clustered import Clustered, ClusterParts
+from flyq.broker.clustered import ClusterControlPlane, ClusterParts
 from flyq.broker.first_user import admit_first_user
 from flyq.broker.folder_lock import lock_with_room
-from flyq.broker.footing import Alone, Footing, Ground
+from flyq.broker.footing import ControlPlane, ControlPlaneContext, StandaloneControlPlane
 from flyq.broker.groups import Groups
 from flyq.broker.guards import Guards
 from flyq.broker.handlers.authenticate import AuthenticateHandler
@@ -44,9 +44,11 @@ from flyq.model.ids import PartitionId
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.apis import AUTHENTICATE, DESCRIBE_BROKER, DESCRIBE_HISTORY, Api
 from flyq.protocol.request import Handler, Reply, Request, Stages
+from flyq.raft.store import check_mode
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peer_calls import Method
 from flyq.replica.secondary import SecondaryIndexes
+from flyq.storage.data_folder import translated
 from flyq.storage.disk_room import DiskRoom
 from flyq.storage.manager import LogManager
 from flyq.telemetry.metrics import Metrics
@@ -83,7 +85,7 @@ class BrokerCore:
         self._workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
         self._pipeline: Pipeline | None = None
         self._logs: LogManager | None = None
-        self._footing: Footing | None = None
+        self._control_plane: ControlPlane | None = None
         self._partitions: PartitionManager | None = None
         self._groups: Groups | None = None
         self._observation: Observation | None = None
@@ -97,7 +99,7 @@ class BrokerCore:
     def handle(self, request: Request) -> Reply | Awaitable[Reply | None] | None:
         """The handler of every door."""
         if self._pipeline is None:
-            why = self._footing.not_ready() if self._footing is not None else ()
+            why = self._control_plane.not_ready() if self._control_plane is not None else ()
             raise NotReady(f"the broker is starting: {(*why, 'its logs are being recovered')[0]}; retry shortly")
         if self.failure is not None:
             raise BrokerShuttingDown(f"the broker stops: {self.failure.message}")
@@ -111,7 +113,10 @@ class BrokerCore:
 
     async def lock(self) -> None:
         """Take the data folder. Raises `DataFolderLocked`, `ForeignFolder`, `ReadOnlyFolder`, `CorruptState`,
-        `StorageFull`, `StorageFailed`."""
+        `StorageFull`, `StorageFailed`, `ConfigError`."""
+        data_dir = self._settings.data_dir
+        with translated(f"opening data folder {data_dir}", data_dir):  # before locking, which writes
+            await asyncio.to_thread(check_mode, self._fs, data_dir, standalone=self._cluster is None)
         self.cluster_id, self._logs = await asyncio.to_thread(
             lock_with_room, self._fs, self._clock, self._settings, self._room
         )
@@ -134,8 +139,8 @@ class BrokerCore:
         loop = asyncio.get_running_loop()
         began = loop.time()
         settings = self._settings
-        footing = self._footing = self._make_footing(self._logs)
-        await footing.start()
+        control_plane = self._control_plane = self._make_control_plane(self._logs)
+        await control_plane.start()
         self._partitions = PartitionManager(
             self._fs,
             self._logs,
@@ -148,22 +153,22 @@ class BrokerCore:
             on_sync=self._counts.fsync.observe,
             room=self._room,
             housekeeping_seconds=settings.housekeeping_seconds,
-            peers=footing.frames,
-            propose=footing.propose,
+            peers=control_plane.frames,
+            propose=control_plane.propose,
             compaction=settings.compaction,
             indexing=settings.indexing,
             scrubbing=settings.scrubbing,
             limits=settings.replication,
         )
-        report = await self._partitions.open(footing.machine.image)
-        footing.follow(self._partitions)
-        footing.tell(self._events.changed)
-        self._guards.start(self.registry, footing, self.facts)
-        lease = await footing.join({"client": BrokerEndpoint(host, port)}, settings.rack, report)
-        self._guards.admitted(await admit_first_user(settings.first_user, footing, self._fs, self._clock))
-        await self._partitions.settle(footing.machine.image, lease)
+        report = await self._partitions.open(control_plane.machine.image)
+        control_plane.follow(self._partitions)
+        control_plane.tell(self._events.changed)
+        self._guards.start(self.registry, control_plane, self.facts)
+        lease = await control_plane.join({"client": BrokerEndpoint(host, port)}, settings.rack, report)
+        self._guards.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
+        await self._partitions.settle(control_plane.machine.image, lease)
         await self._partitions.context.run(self._logs.clear_lossy)
-        self._groups = Groups(footing, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
+        self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
         self._serve(self._groups)
         self.started = True
@@ -175,9 +180,9 @@ class BrokerCore:
             (loop.time() - began) * 1000,
         )
 
-    def _make_footing(self, logs: LogManager) -> Footing:
+    def _make_control_plane(self, logs: LogManager) -> ControlPlane:
         settings = self._settings
-        ground = Ground(
+        context = ControlPlaneContext(
             fs=self._fs,
             clock=self._clock,
             data_dir=settings.data_dir,
@@ -188,18 +193,18 @@ class BrokerCore:
             make_room=self._room.make_room,
             on_journal_sync=self._counts.journal_fsync.observe,
         )
-        return Alone(ground) if self._cluster is None else Clustered(ground, self._cluster)
+        return StandaloneControlPlane(context) if self._cluster is None else ClusterControlPlane(context, self._cluster)
 
     def _serve(self, groups: Groups) -> None:
-        footing, partitions = self._footing, self._partitions
-        assert footing is not None and partitions is not None
+        control_plane, partitions = self._control_plane, self._partitions
+        assert control_plane is not None and partitions is not None
         settings = self._settings
         services = Services(
             broker_id=settings.broker_id,
             cluster_id=self.cluster_id,
-            image=lambda: footing.machine.image,
+            image=lambda: control_plane.machine.image,
             partitions=AllPartitions(partitions, groups.logs),
-            consensus=footing.consensus,
+            consensus=control_plane.consensus,
             groups=groups.shell,
             metrics=self._counts,
             workers=self._workers,
@@ -210,16 +215,22 @@ class BrokerCore:
             answer_allowance=self.registry.answer_allowance,
             make_room=self._room.make_room,
             health=lambda: [reason.text for reason in not_healthy(self.facts())],
-            raft=footing.raft,
+            raft=control_plane.raft,
             follower_lag=partitions.follower_lag,
             when_flushed=partitions.shell.flushes.add if partitions.shell is not None else None,
-            peer_calls=footing.calls,
+            peer_calls=control_plane.calls,
             compactor=partitions.compactor,
             isolation=self._guards.isolation,
-            bounded=footing.bounded,
+            bounded=control_plane.bounded,
         )
         self._observation, lag = observe(
-            services, self.registry, partitions, footing, self.facts, self._room, by_topic=settings.metrics_by_topic
+            services,
+            self.registry,
+            partitions,
+            control_plane,
+            self.facts,
+            self._room,
+            by_topic=settings.metrics_by_topic,
         )
         about = DescribeBrokerHandler(services, settings, self.registry, self.facts, self.metrics.text)
         self._history = History(
@@ -230,9 +241,9 @@ class BrokerCore:
         more.append((AUTHENTICATE, AuthenticateHandler(self.logins)))
         self._pipeline = Pipeline(services, more, self._events, self._guards)
         waits = ServingWait(settings.broker_id, partitions, services.image)
-        footing.serve(Method.WAIT_SERVING, waits.answer)
+        control_plane.serve(Method.WAIT_SERVING, waits.answer)
         if self._pipeline.forwarding is not None:
-            footing.serve(Method.FORWARD, self._pipeline.forwarding.receive)
+            control_plane.serve(Method.FORWARD, self._pipeline.forwarding.receive)
 
     # -- the end ------------------------------------------------------------------------------------------
 
@@ -251,24 +262,24 @@ class BrokerCore:
     async def stop_requests(self) -> None:
         """B4: others lead what this broker led, requests under way finish, new ones are refused, connections close."""
         self.stopping = True
-        if self.started and self.failure is None and self._footing is not None and self._partitions is not None:
-            await self._hand_over(self._footing, self._partitions)
+        if self.started and self.failure is None and self._control_plane is not None and self._partitions is not None:
+            await self._hand_over(self._control_plane, self._partitions)
         if self._pipeline is not None:
             self._pipeline.stop()
         if self._groups is not None:
             await self._groups.stop_requests()
         await self.registry.close(self._settings.shutdown_seconds)
 
-    async def _hand_over(self, footing: Footing, partitions: PartitionManager) -> None:
+    async def _hand_over(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
         """B4; as long as there is somebody to take over."""
 
         async def work() -> None:
             await partitions.resign_all(min(_RESIGN_SECONDS, self._settings.shutdown_seconds))
-            await footing.leave(_LEAVE_SECONDS)
+            await control_plane.leave(_LEAVE_SECONDS)
 
         task = asyncio.get_running_loop().create_task(work(), name="flyq-hand-over")
         try:
-            while footing.has_heirs() and not task.done():
+            while control_plane.has_heirs() and not task.done():
                 await asyncio.wait((task,), timeout=_LOOK_SECONDS)
             if task.done():
                 task.result()
@@ -289,8 +300,8 @@ class BrokerCore:
             stack.callback(self._workers.shutdown, wait=False)
             stack.push_async_callback(self._close_logs, clean)
             stack.push_async_callback(self._guards.stop)
-            if self._footing is not None:
-                stack.push_async_callback(self._footing.stop)
+            if self._control_plane is not None:
+                stack.push_async_callback(self._control_plane.stop)
 
     async def _close_logs(self, clean: bool) -> None:
         if self._groups is not None:
@@ -320,7 +331,7 @@ class BrokerCore:
     @property
     def leader(self) -> int | None:
         """Who leads the metadata."""
-        return self._footing.consensus.leader() if self._footing is not None else None
+        return self._control_plane.consensus.leader() if self._control_plane is not None else None
 
     def facts(self) -> HealthFacts:
         """What health is judged by."""
@@ -332,7 +343,7 @@ class BrokerCore:
             leader=self.leader,
             offline={partition: error.message for partition, error in self.offline.items()},
             damaged=self.damaged,
-            apart=tuple(self._footing.not_ready()) if self._footing is not None else (),
+            apart=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
             disk_free=free,
             disk_total=total,
             warnings=warnings(
@@ -347,4 +358,4 @@ class BrokerCore:
     @property
     def image(self) -> MetadataImage:
         """The newest applied metadata."""
-        return self._footing.machine.image if self._footing is not None else MetadataImage(self.cluster_id)
+        return self._control_plane.machine.image if self._control_plane is not None else MetadataImage(self.cluster_id)

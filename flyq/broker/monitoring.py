@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flyq.broker.footing import Footing
+from flyq.broker.footing import ControlPlane
 from flyq.broker.group_lag import GroupLag
 from flyq.broker.health import HealthFacts
 from flyq.broker.observation import Observation
@@ -20,7 +20,7 @@ def observe(
     services: Services,
     registry: ConnectionRegistry,
     partitions: PartitionManager,
-    footing: Footing,
+    control_plane: ControlPlane,
     facts: Callable[[], HealthFacts],
     room: DiskRoom,
     *,
@@ -34,7 +34,7 @@ def observe(
     lag = GroupLag(services, by_topic=by_topic)
     for prepare in (observation.prepare, logs.prepare, lag.refresh):
         metrics.preparation(prepare)
-    readings = BrokerReadings(services, registry, partitions, footing, facts)
+    readings = BrokerReadings(services, registry, partitions, control_plane, facts)
     for source in (observation.snapshots, readings.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
     return observation, lag

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from flyq.broker.footing import Footing
+from flyq.broker.footing import ControlPlane
 from flyq.broker.health import HealthFacts, not_healthy
 from flyq.broker.services import Services
 from flyq.model.errors import (
@@ -42,13 +42,13 @@ class BrokerReadings:
         services: Services,
         registry: ConnectionRegistry,
         partitions: PartitionManager,
-        footing: Footing,
+        control_plane: ControlPlane,
         facts: Callable[[], HealthFacts],
     ) -> None:
         self._services = services
         self._registry = registry
         self._partitions = partitions
-        self._footing = footing
+        self._control_plane = control_plane
         self._facts = facts
 
     def snapshots(self) -> Iterable[Snapshot | None]:
@@ -70,7 +70,7 @@ class BrokerReadings:
             yield one("flyq_disk_total_bytes", facts.disk_total)
 
     def _connections(self) -> Iterator[Snapshot]:
-        registry, links = self._registry, self._footing.links()
+        registry, links = self._registry, self._control_plane.links()
         errors = self._services.metrics.errors()
         yield reading("flyq_connections", [(("client",), len(registry.connections)), (("broker",), links.connected)])
         refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
@@ -100,7 +100,7 @@ class BrokerReadings:
                 under_min_isr += len(partition.isr) < min_insync
             yield None
         yield one("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
-        yield one("flyq_cluster_brokers_configured", self._footing.links().brokers)
+        yield one("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
         yield one("flyq_cluster_topics", len(image.topics_by_id))
         yield one("flyq_cluster_partitions", image.partition_count)
         yield one("flyq_partitions_leaderless", leaderless)
@@ -110,10 +110,10 @@ class BrokerReadings:
 
     def _consensus(self) -> Iterator[Snapshot]:
         try:
-            state, counts = self._footing.raft.describe(), self._footing.raft.counts()
+            state, counts = self._control_plane.raft.describe(), self._control_plane.raft.counts()
         except FlyqError:  # it is starting, or has ended
             return
-        yield one("flyq_raft_is_leader", int(self._footing.consensus.is_leader()))
+        yield one("flyq_raft_is_leader", int(self._control_plane.consensus.is_leader()))
         yield one("flyq_raft_term", state.term)
         yield one("flyq_raft_commit_index", state.commit)
         yield one("flyq_raft_applied_index", counts.applied)

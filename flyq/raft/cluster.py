@@ -34,6 +34,7 @@ from flyq.raft.member_store import MemberStore
 from flyq.raft.pysyncobj_guard import check_library, defer_encryption
 from flyq.raft.raft_log import ENTRY_COST
 from flyq.raft.seam import Applied, AppliedCallback, FailureCallback, RestoredCallback, StateMachine
+from flyq.raft.store import RaftStore
 from flyq.raft.transport import LIFE_SIZE, Hello, Transport
 
 _log = logging.getLogger("flyq.raft")
@@ -49,6 +50,9 @@ class ClusterNode:
     `OutcomeUnknown`. `on_failure` is called once when the node cannot go on; it is then of no more use, and `stop`
     still ends it.
     """
+
+    _writer_class = ClusterWriter
+    _store: RaftStore  # set by `_load`
 
     def __init__(
         self,
@@ -75,7 +79,7 @@ class ClusterNode:
         self._report = on_failure
         self._clock = clock or SystemClock()
         self._random = (rng or random.Random()).random
-        self._store = MemberStore(fs, folder, cluster_id, config.node_id, random_bytes=random_bytes)
+        self._random_bytes = random_bytes
         self._tickets = TicketTable(config.max_pending_bytes)
         self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail)
         self._applier.on_progress = self._progressed
@@ -87,7 +91,7 @@ class ClusterNode:
         self._started = self._open = False
         self._stopped: asyncio.Future[None] | None = None
         self._closing: asyncio.Task[None] | None = None
-        self.disk = DiskWatch(fs, folder, self._clock, config.election_min_ms)
+        self.disk = DiskWatch(fs, folder, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
 
     # -- life -----------------------------------------------------------------------------------------------
 
@@ -96,26 +100,19 @@ class ClusterNode:
         `UnsupportedLibrary`, and the failure when the state machine raises."""
         check_library()
         defer_encryption()
-        from flyq.raft.pysyncobj_engine import Engine  # the guard comes first
-
-        self._writer = ClusterWriter(self._store.execute, self._step_done, self._fail, self._disk_full, self._clock)
+        self._writer = self._writer_class(
+            lambda step: self._store.execute(step), self._step_done, self._fail, self._disk_full, self._clock
+        )
         try:
-            boot = await self._writer.call(self._store.load_member)
-            if boot.loss_accepted:
-                _log.warning(
-                    "an operator accepts that node %d becomes a full member without the brokers that do not answer: "
-                    "changes of the metadata that were acknowledged may be lost",
-                    self.node_id,
-                    extra={"fields": {"event": "raft_loss_accepted"}},
-                )
-            self.disk.judge(await self._writer.call(self.disk.measure_sync))
-            engine = Engine(self._config, boot, self._clock, self._random)
-            parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
-            self._driver = Driver(engine, *parts)
-            # each of the earlier lives may have been too short for a snapshot
-            self._driver.appended_bytes = self._store.journal.size
-            await self._replay(boot, self._driver)
-            await self._transport.start(self._driver)
+            boot = await self._load(self._writer)
+            self._restore(boot)
+            driver = self._start_engine(boot)
+            self._applier.commit(driver.engine.machine, driver.engine.machine.commit)
+            await self._applier.drained()
+            if self._failure is None:
+                await self._join(driver)
+            if self._failure is not None:
+                raise self._failure
         except BaseException as error:
             writer, self._writer = self._writer, None
             if self._driver is not None:
@@ -123,8 +120,6 @@ class ClusterNode:
             await self._transport.stop()
             await writer.close()
             raise self._failure or error from None
-        if self._failure is not None:
-            raise self._failure
         self._started = self._open = True
 
     async def stop(self) -> None:
@@ -153,8 +148,27 @@ class ClusterNode:
             self._give_up(OutcomeUnknown("the broker stopped before the command was confirmed; read the state again"))
             self._stopped.set_result(None)
 
-    async def _replay(self, boot: Boot, driver: Driver) -> None:
-        """Snapshot and what is known to be committed, into the state machine."""
+    async def _load(self, writer: ClusterWriter) -> Boot:
+        self._store = store = MemberStore(
+            self._fs,
+            self._folder,
+            self._hello.cluster_id,
+            self.node_id,
+            random_bytes=self._random_bytes,
+            has_peers=len(self._config.voters) > 1,
+        )
+        boot = await writer.call(store.load_member)
+        if boot.loss_accepted:
+            _log.warning(
+                "an operator accepts that node %d becomes a full member without the brokers that do not answer: "
+                "changes of the metadata that were acknowledged may be lost",
+                self.node_id,
+                extra={"fields": {"event": "raft_loss_accepted"}},
+            )
+        self.disk.judge(await writer.call(self.disk.measure_sync))
+        return boot
+
+    def _restore(self, boot: Boot) -> None:
         if boot.snapshot is not None:
             try:
                 self._applier.restore(boot.snapshot)
@@ -162,10 +176,20 @@ class ClusterNode:
                 raise
             except Exception as error:
                 raise broken_promise(boot.snapshot.index, error) from error
-        self._applier.commit(driver.engine.machine, driver.engine.machine.commit)
-        await self._applier.drained()
-        if self._failure is not None:
-            raise self._failure
+
+    def _start_engine(self, boot: Boot) -> Driver:
+        from flyq.raft.pysyncobj_engine import Engine  # `check_library` comes first
+
+        assert self._writer is not None
+        engine = Engine(self._config, boot, self._clock, self._random)
+        parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
+        self._driver = Driver(engine, *parts)
+        # earlier runs may all have been too short for a snapshot
+        self._driver.appended_bytes = self._store.journal.size
+        return self._driver
+
+    async def _join(self, driver: Driver) -> None:
+        await self._transport.start(driver)
 
     async def _hand_over(self) -> None:
         """Finish pending proposals and transfer leadership, within two election timeouts."""
@@ -259,20 +283,27 @@ class ClusterNode:
 
     async def propose(self, command: bytes) -> Applied:
         """See `Consensus.propose`."""
-        driver = self._check_open()
+        self._check_open()
         if len(command) > MAX_COMMAND_BYTES:
             raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(command)}")
-        return await self._submit(driver, KIND_COMMAND, command)
+        return await self._submit(KIND_COMMAND, command)
 
     async def barrier(self) -> int:
         """See `Consensus.barrier`; a no-op through the log (RF14)."""
-        await self._submit(self._check_open(), KIND_NOOP, b"")
+        self._check_open()
+        await self._submit(KIND_NOOP, b"")
         return self._applier.last_command
 
-    async def _submit(self, driver: Driver, kind: int, command: bytes) -> Applied:
+    def _admit(self, size: int) -> Driver:
+        """The driver that takes an entry of `size` bytes. Raises `NotLeader` or `StorageFull`."""
+        driver = self._live()
         if not self._leads():
             raise not_leader(driver.engine.machine.leader)
-        self.disk.take_room(len(command) + ENTRY_COST, driver.unwritten_bytes)
+        self.disk.take_room(size, driver.unwritten_bytes)
+        return driver
+
+    async def _submit(self, kind: int, command: bytes) -> Applied:
+        driver = self._admit(len(command) + ENTRY_COST)
         ticket, answer = self._tickets.take(command)
         engine = driver.engine
         engine.propose(ticket, kind, command, engine.now() + self._proposal_us)

@@ -24,9 +24,10 @@ LOG_SECONDS = 10.0
 
 
 class DiskWatch:
-    """Of the folder of one node. `on_sync` hears how many seconds each durable write took."""
+    """Of the folder of one node. `on_sync` hears how many seconds each durable write took. `election_ms` is None
+    for a sole voter, which cannot lose an election."""
 
-    def __init__(self, fs: FileSystem, folder: str, clock: Clock, election_ms: int) -> None:
+    def __init__(self, fs: FileSystem, folder: str, clock: Clock, election_ms: int | None) -> None:
         self._fs, self._folder, self._clock = fs, folder, clock
         self._election_ms = election_ms
         self._room: int | None = None
@@ -94,6 +95,8 @@ class DiskWatch:
     def judge(self, seconds: float) -> None:
         """A durable write took that long: warn when elections may fail for it."""
         self.on_sync(seconds)
+        if self._election_ms is None:
+            return
         now = self._clock.monotonic()
         if seconds * SYNC_FACTOR * 1000 <= self._election_ms or now < self._logged + LOG_SECONDS:
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
@@ -37,7 +38,7 @@ class TicketTable:
         self._last = 0
         self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> cost, answer
         self._committed: dict[int, int] = {}  # index -> ticket
-        self._emptied: list[asyncio.Future[None]] = []
+        self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # last ticket waited for, waiter
 
     def __len__(self) -> int:
         return len(self._open)
@@ -88,14 +89,18 @@ class TicketTable:
     def give_up(self, error: FlyqError) -> None:
         """Nobody knows what becomes of any of them."""
         self._committed.clear()
-        for ticket in list(self._open):
+        self.refuse_uncommitted(error)
+
+    def refuse_uncommitted(self, error: FlyqError) -> None:
+        """Fail every ticket that is not committed."""
+        for ticket in sorted(self._open.keys() - self._committed.values()):
             self._refuse(ticket, type(error)(error.message, dict(error.details)))
 
     async def emptied(self) -> None:
-        """Returns when no ticket is open."""
+        """Wait until every ticket taken before the call is closed."""
         if self._open:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._emptied.append(future)
+            self._waiters.append((self._last, future))
             await future
 
     def _refuse(self, ticket: int, error: FlyqError) -> None:
@@ -106,9 +111,8 @@ class TicketTable:
     def _close(self, ticket: int) -> asyncio.Future[Applied] | None:
         cost, answer = self._open.pop(ticket, (0, None))
         self._bytes -= cost
-        if not self._open:
-            for future in self._emptied:
-                if not future.done():
-                    future.set_result(None)
-            self._emptied.clear()
+        while self._waiters and self._waiters[0][0] < next(iter(self._open), self._last + 1):
+            future = self._waiters.popleft()[1]
+            if not future.done():
+                future.set_result(None)
         return answer

@@ -1,4 +1,4 @@
-"""The one thread that does the blocking work of a cluster's node (RF1): the machine's steps, in order.
+"""The one thread that does the blocking work of a node (RF1): the machine's steps, in order.
 
 Appends that wait together become one group and share an fdatasync, across hints of the commit index too, of which the
 newest is left (RF1b). A disk that is full is no failed write: the step waits for room, which the machine sees as a
@@ -62,7 +62,7 @@ class ClusterWriter:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._queue: queue.SimpleQueue[_Job] = queue.SimpleQueue()
-        self._closing = threading.Event()
+        self._no_waiting = threading.Event()
         self._failure: FlyqError | None = None
         self._thread = threading.Thread(target=self._run, name="flyq-raft-writer", daemon=True)
         self._thread.start()
@@ -81,7 +81,16 @@ class ClusterWriter:
     def give_up_room(self) -> None:
         """From now on a step that finds the disk full is not waited for, nor is anything behind it written: a stop must
         not hang on it."""
-        self._closing.set()
+        self._no_waiting.set()
+
+    def resume(self) -> None:
+        """After a step was given up on a full disk, write the steps that are queued from now on."""
+
+        def forget_refusal() -> None:
+            if isinstance(self._failure, StorageFull):
+                self._failure = None
+
+        self._queue.put(_Call(forget_refusal, self._loop.create_future()))
 
     async def close(self) -> None:
         """End the thread behind all that was queued; what waits for room on a full disk is given up."""
@@ -167,10 +176,10 @@ class ClusterWriter:
                     told = True
                     self._tell(self._on_full)
                 now = self._clock.monotonic()
-                if now >= warn_at:
+                if now >= warn_at and not self._no_waiting.is_set():
                     _log.warning("consensus waits for room on the disk: %s", refusal.message)
                     warn_at = now + ROOM_WARNING_SECONDS
-                if self._closing.wait(ROOM_RETRY_SECONDS):
+                if self._no_waiting.wait(ROOM_RETRY_SECONDS):
                     self._failure = refusal  # nothing behind it may be written
                     return False
             else:

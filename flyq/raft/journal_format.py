@@ -47,7 +47,10 @@ GROUP_SIZE = _GROUP.size + _CRC.size
 RECORD_HEAD = _RECORD.size + _CRC.size
 """Bytes of a record beside its command."""
 
-RESTORE = "restore the data folder from a backup taken while the broker was stopped"
+RESTORE = (
+    "keep a copy of the data directory, then restore all of it from a backup taken while the broker was stopped; "
+    "anything written after the backup is lost"
+)
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

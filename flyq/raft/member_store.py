@@ -15,8 +15,8 @@ from collections.abc import Iterator
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, InvalidRequest
-from flyq.raft.journal import Journal, RandomBytes, check_room, replace
-from flyq.raft.journal_format import RESTORE, SALT_SIZE, JournalHeader
+from flyq.raft.journal import RandomBytes, check_room, replace
+from flyq.raft.journal_format import RESTORE
 from flyq.raft.machine_types import (
     AppendGroup,
     Boot,
@@ -24,7 +24,6 @@ from flyq.raft.machine_types import (
     NoteCommit,
     SaveSnapshot,
     SetMarker,
-    SnapshotData,
     Step,
     StoreTerm,
     Truncate,
@@ -48,15 +47,16 @@ class MemberStore(RaftStore):
         node_id: int,
         *,
         random_bytes: RandomBytes = secrets.token_bytes,
+        has_peers: bool = True,
     ) -> None:
         super().__init__(fs, folder, cluster_id, node_id, random_bytes=random_bytes)
         self._term_path = f"{folder}/term"
         self._whole_files.append(self._term_path)
-        self._full = False
-        self._hint = 0
+        self._has_peers = has_peers
         self._rejoin_advice = (
-            f"stop this broker, move {folder} away and start it again: it then copies its state from the others, "
-            "which must all be up; do not restore one member's folder from a backup"
+            f"if all other brokers of the cluster are running with their metadata intact, move {folder} away (keep "
+            "it) and start this broker again: it then copies the metadata from them. Do this on one broker at a "
+            "time, and do not restore one member's directory from a backup"
         )
 
     # -- start ------------------------------------------------------------------------------------------------
@@ -67,9 +67,8 @@ class MemberStore(RaftStore):
         with self._translated():
             if self._fs.exists(self._marker_path):
                 raise InvalidRequest(f"{self._folder} belongs to a cluster already; nothing was changed")
-            if self._fs.exists(self._snapshot_path) or (self._fs.exists(self._journal_path) and self._has_entries()):
+            if self._has_state():
                 raise InvalidRequest(f"{self._folder} holds a node's state already; nothing was changed")
-            self._fs.make_dirs(self._folder)
             self._make_missing()
             replace(self._fs, self._marker_path, encode_marker(self._identity))
             self._fs.sync_dir(self._folder.rpartition("/")[0])
@@ -79,18 +78,19 @@ class MemberStore(RaftStore):
         what it has. Raises `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull`, `StorageFailed`; each
         says which file and what to do."""
         with self._advised(), self._translated():
-            self._full = self._fs.exists(self._marker_path)
+            full = self._fs.exists(self._marker_path)
             loss_accepted = self._take_acceptance()
-            if self._full:
-                self._check_files()
+            if full:
+                self._check_marker()
+                self._require(self._journal_path)
+                self._require(self._term_path)
             else:
-                self._fs.make_dirs(self._folder)
                 self._make_missing()
             state = self._load_term()
-            snapshot, entries = self._load()
-            data = None if snapshot is None else SnapshotData(snapshot.index, snapshot.term, snapshot.body)
-            accepted = loss_accepted and not self._full
-            return Boot(state.term, state.vote, data, tuple(entries), self._hint, self._full, accepted)
+            hint = self._hints.load() if full else 0  # a rejoining node need not have what was committed
+            snapshot, entries = self._load(hint)
+            self._hints.replace(hint)
+            return Boot(state.term, state.vote, snapshot, entries, hint, full, loss_accepted and not full)
 
     def _take_acceptance(self) -> bool:
         """The file goes before it has any effect: what was accepted once must not hold for another accident."""
@@ -101,35 +101,15 @@ class MemberStore(RaftStore):
         self._fs.sync_dir(self._folder)
         return True
 
-    def _check_files(self) -> None:
-        """RF3: the marker says that they were there."""
-        for path in (self._journal_path, self._term_path):
-            if not self._fs.exists(path):
-                raise CorruptState(f"{path} is missing although this node has one; {RESTORE}")
-
     def _make_missing(self) -> None:
         if not self._fs.exists(self._journal_path):
-            header = JournalHeader(self._identity.cluster_id, 0, 0, self._random_bytes(SALT_SIZE))
-            Journal.create(self._fs, self._journal_path, header).close()
+            self._create_journal()
         if not self._fs.exists(self._term_path):
             self._write_term(TermVote())
-
-    def _check_marker(self) -> None:
-        if self._full:
-            super()._check_marker()
 
     def _load_term(self) -> TermVote:
         data = self._fs.read_bytes(self._term_path, limit=MAX_TERM_FILE_BYTES)
         return decode_term(data, self._term_path, *self._identity)
-
-    def _load_hint(self) -> int:
-        """In rejoin nothing that was committed is promised to be here."""
-        self._hint = super()._load_hint() if self._full else 0
-        return self._hint
-
-    def _settle_hint(self, hint: int) -> None:
-        """What is known to be committed stays so."""
-        self._hints.replace(hint)
 
     # -- steps ------------------------------------------------------------------------------------------------
 
@@ -140,9 +120,7 @@ class MemberStore(RaftStore):
         with self._advised(), self._translated():
             match step:
                 case AppendGroup():
-                    if step.entries[0].index != self.journal.end_index + 1:
-                        raise ValueError(f"entry {step.entries[0].index} does not follow {self.journal.end_index}")
-                    self.journal.append_group(step.entries)
+                    self._append(step.entries)
                 case Truncate():
                     self.journal.truncate_from(step.index)
                 case StoreTerm():
@@ -170,8 +148,10 @@ class MemberStore(RaftStore):
 
     @contextlib.contextmanager
     def _advised(self) -> Iterator[None]:
-        """A member of a cluster is not repaired from a backup but from the others."""
+        """A member of a cluster is repaired from its peers, if it has any, and not from a backup."""
         try:
             yield
         except CorruptState as error:
+            if not self._has_peers:
+                raise
             raise CorruptState(error.message.replace(RESTORE, self._rejoin_advice)) from error

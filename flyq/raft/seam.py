@@ -1,7 +1,7 @@
 """The consensus seam: what the broker asks of Raft, and what Raft asks of the state that it replicates.
 
-Nothing here knows of files, networks or metadata. Two implementations stand behind it: the single-node twin
-(`single`) and the cluster; one conformance suite holds both to this text.
+Nothing here knows of files, networks or metadata. One conformance suite checks it on a standalone node and on
+a group of three.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
-"""The folder of one node: marker, snapshot, journal and hints as one durable state.
+"""The files in `<data>/raft` that every node has: marker, snapshot, journal and hints (RF2 to RF5).
 
-    <data>/raft/marker  snapshot  journal  hints
-
-What is loaded and what is written follows RF2 to RF5. Every call blocks and belongs to the writer thread. After any
-error but `StorageFull` the store must not be used again: nothing is retried (RF2).
+Every call blocks and belongs to the writer thread. After any error but `StorageFull` a store must not be used again.
 """
 
 from __future__ import annotations
@@ -11,29 +8,65 @@ from __future__ import annotations
 import contextlib
 import errno
 import secrets
-from collections.abc import Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from functools import partial
-from typing import NamedTuple
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
+from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
 from flyq.raft.journal import Journal, RandomBytes, check_room, replace
 from flyq.raft.journal_format import RESTORE, SALT_SIZE, Entry, JournalHeader, scan
+from flyq.raft.machine_types import AppendGroup, Boot, SaveSnapshot, SnapshotData, Step
 from flyq.raft.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
 from flyq.raft.snapshot import Snapshot, decode_snapshot, encode_snapshot
 
-
-class Loaded(NamedTuple):
-    """What a node knows when it starts: `entries` follow the snapshot (or index 0) without a gap."""
-
-    snapshot: Snapshot | None
-    entries: list[Entry]
+STANDALONE_TERM = 1
+"""The term of every entry that a standalone broker writes."""
 
 
-class RaftStore:
-    """See the module. `load` comes first, `close` last."""
+def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
+    """Refuse a standalone broker's data directory in a cluster, and the reverse. Writes nothing.
+
+    Raises:
+        ConfigError: The directory was written in the other mode.
+        OSError: It cannot be read.
+    """
+    folder = f"{data_dir}/raft"
+    member = fs.exists(f"{folder}/term")
+    if standalone and member:
+        raise ConfigError(
+            f"{data_dir} belongs to a member of a cluster and cannot be started standalone; nothing was changed. "
+            "Start it with the cluster's configuration, which sets cluster.brokers"
+        )
+    if not standalone and not member and _written_standalone(fs, folder):
+        raise ConfigError(
+            f"{data_dir} belongs to a standalone broker (it has no raft/term) and cannot join a cluster; nothing was "
+            "changed. Start it without cluster.brokers, and give the cluster member a data directory of its own; "
+            "see docs/metadata.md#standalone-brokers"
+        )
+
+
+def _written_standalone(fs: FileSystem, folder: str) -> bool:
+    """For a directory without a term file. Only a later term proves that a cluster member lost that file."""
+    try:
+        term = _last_term(fs, f"{folder}/journal")
+    except CorruptState:
+        return True
+    return term == STANDALONE_TERM if term else fs.exists(f"{folder}/marker") or fs.exists(f"{folder}/snapshot")
+
+
+def _last_term(fs: FileSystem, path: str) -> int:
+    """The term at the end of a journal; 0 if it is missing or was never appended to."""
+    if not fs.exists(path):
+        return 0
+    found = scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path)
+    return found.entries[-1].term if found.entries else found.header.base_term
+
+
+class RaftStore(ABC):
+    """What `StandaloneStore` and `MemberStore` share."""
 
     def __init__(
         self,
@@ -65,23 +98,9 @@ class RaftStore:
             raise RuntimeError("the store is not loaded")
         return self._journal
 
-    def load(self, *, create: bool) -> Loaded:
-        """Read, check and make durable what is there (RF3, RF3a, RF5). With `create` an empty or half-made folder
-        becomes a new node; without it, it is refused. Raises `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`,
-        `StorageFull`, `StorageFailed`."""
-        with self._translated():
-            if not self._check_presence(create):
-                self._create()
-            return self._load()
-
-    def append(self, entries: Sequence[Entry]) -> None:
-        """Write one group and make it durable. Raises `StorageFull` (nothing written; then also for what was queued
-        behind it, which no longer follows the journal's end) or `StorageFailed`."""
-        if entries[0].index != self.journal.end_index + 1:
-            raise StorageFull("an earlier command found the disk full; free some space and try again")
-        with self._translated():
-            self.journal.append_group(entries)
-            self._hints.note(self.journal.end_index)  # one node: what is durable is committed
+    @abstractmethod
+    def execute(self, step: Step) -> None:
+        """Carry out one step of the machine. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
 
     def save_snapshot(self, index: int, term: int, body: bytes) -> None:
         """Make a snapshot durable, then cut the journal behind it (RF5). An older one than the last changes nothing.
@@ -106,38 +125,27 @@ class RaftStore:
                 self._journal.close()
             self._hints.close()
 
-    def _check_presence(self, create: bool) -> bool:
-        """Is there a node's state? Raises when a part is missing that must be there (RF3, RF18)."""
-        marked = self._fs.exists(self._marker_path)
-        journal = self._fs.exists(self._journal_path)
-        snapshot = self._fs.exists(self._snapshot_path)
-        if marked and not journal:
-            raise CorruptState(f"{self._journal_path} is missing although this node has one; {RESTORE}")
-        if marked:
-            return True
-        if snapshot or (journal and self._has_entries()):
-            raise CorruptState(f"{self._marker_path} is missing although the folder holds a node's state; {RESTORE}")
-        if not create:
-            raise CorruptState(
-                f"{self._folder} is empty although this broker has run before: metadata is lost; {RESTORE}"
-            )
-        return False
+    def _has_state(self) -> bool:
+        """An empty journal does not count: a crash during creation leaves one."""
+        return self._fs.exists(self._snapshot_path) or _last_term(self._fs, self._journal_path) > 0
 
-    def _has_entries(self) -> bool:
-        """A journal without a marker is what a kill left of a creation, if nothing was ever written to it."""
-        found = scan(self._fs.read_bytes(self._journal_path, limit=MAX_JOURNAL_BYTES), self._journal_path)
-        return bool(found.entries) or found.header.base_index > 0
+    def _require(self, path: str) -> None:
+        if not self._fs.exists(path):
+            raise CorruptState(f"{path} is missing although this node has one; {RESTORE}")
 
-    def _create(self) -> None:
+    def _create_journal(self) -> None:
         self._fs.make_dirs(self._folder)
         header = JournalHeader(self._identity.cluster_id, 0, 0, self._random_bytes(SALT_SIZE))
         Journal.create(self._fs, self._journal_path, header).close()
-        replace(self._fs, self._marker_path, encode_marker(self._identity))
 
-    def _load(self) -> Loaded:
-        self._check_marker()
+    def _append(self, entries: tuple[Entry, ...]) -> None:
+        if entries[0].index != self.journal.end_index + 1:
+            raise ValueError(f"entry {entries[0].index} does not follow {self.journal.end_index}")
+        self.journal.append_group(entries)
+
+    def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
+        """The snapshot and the entries after it, validated and durable. They must reach the commit index `hint`."""
         snapshot = self._load_snapshot()
-        hint = self._load_hint()
         covered = snapshot.index if snapshot else 0
         check = partial(self._check_journal, covered, hint)
         journal, entries = Journal.open(self._fs, self._journal_path, check)
@@ -146,8 +154,7 @@ class RaftStore:
             self._journal = journal.rewritten(covered, snapshot.term, self._random_bytes(SALT_SIZE))
             entries = []
         self._make_durable()
-        self._settle_hint(hint)
-        return Loaded(snapshot, [entry for entry in entries if entry.index > covered])
+        return snapshot, tuple(entry for entry in entries if entry.index > covered)
 
     def _check_marker(self) -> None:
         """Is it this node's folder?"""
@@ -157,15 +164,6 @@ class RaftStore:
                 f"{self._folder} belongs to node {marker.node_id} of cluster {marker.cluster_id!r}, this is node "
                 f"{self._identity.node_id} of {self._identity.cluster_id!r}; start with the right data folder"
             )
-
-    def _load_hint(self) -> int:
-        """The commit index that the journal must reach."""
-        return self._hints.load()
-
-    def _settle_hint(self, hint: int) -> None:
-        """One node: all that it has is committed."""
-        if hint != self.journal.end_index:
-            self._hints.replace(self.journal.end_index)
 
     def _check_journal(self, covered: int, hint: int, header: JournalHeader, end: int) -> None:
         """Does the journal fit the snapshot (which covers up to an index) and the newest hint (RF3)?"""
@@ -185,7 +183,7 @@ class RaftStore:
                 f"damaged; {RESTORE}"
             )
 
-    def _load_snapshot(self) -> Snapshot | None:
+    def _load_snapshot(self) -> SnapshotData | None:
         if not self._fs.exists(self._snapshot_path):
             return None
         snapshot = decode_snapshot(
@@ -197,7 +195,7 @@ class RaftStore:
                 f"{self._identity.cluster_id!r}"
             )
         self._snapshot_index = snapshot.index
-        return snapshot
+        return SnapshotData(snapshot.index, snapshot.term, snapshot.body)
 
     def _make_durable(self) -> None:
         """RF3a: what was read counts only when it is on the disk; the journal saw to itself."""
@@ -227,3 +225,48 @@ class RaftStore:
             if error.errno == errno.EFBIG:
                 raise CorruptState(f"{path} is larger than it can be: {error}; {RESTORE}") from error
             raise StorageFailed(f"{path}: {error.strerror or error}; metadata cannot be made durable") from error
+
+
+class StandaloneStore(RaftStore):
+    """The files of a standalone broker. There is no term file, and every durable entry is committed."""
+
+    def load(self, *, create: bool) -> Boot:
+        """Read and validate the files, and make them durable (RF3, RF3a, RF5).
+
+        Args:
+            create: Whether an empty or half-created directory becomes a new node. Otherwise it is refused.
+
+        Raises:
+            FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
+        """
+        with self._translated():
+            if not self._fs.exists(self._marker_path) and not self._has_state():
+                if not create:
+                    raise CorruptState(
+                        f"{self._folder} is empty although this broker has run before. If it is a member of a "
+                        f"cluster, start it with the cluster's configuration; otherwise {RESTORE}"
+                    )
+                self._create_journal()
+                replace(self._fs, self._marker_path, encode_marker(self._identity))
+            self._require(self._marker_path)
+            self._require(self._journal_path)
+            self._check_marker()
+            hint = self._hints.load()
+            snapshot, entries = self._load(hint)
+            if self.journal.end_term > STANDALONE_TERM:
+                raise ForeignFolder(f"{self._folder} belongs to a member of a cluster and cannot be started standalone")
+            if hint != self.journal.end_index:
+                self._hints.replace(self.journal.end_index)
+            return Boot(snapshot=snapshot, entries=entries, commit=self.journal.end_index)
+
+    def execute(self, step: Step) -> None:
+        """See `RaftStore.execute`. Only appends and snapshots are stored."""
+        with self._translated():
+            match step:
+                case AppendGroup():
+                    self._append(step.entries)
+                    self._hints.note(self.journal.end_index)
+                case SaveSnapshot():
+                    self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
+                case _:
+                    raise ValueError(f"a standalone broker cannot store {step}")

@@ -27,7 +27,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_COMMAND_BYTES
 from flyq.raft.seam import Applied, Consensus, StateMachine
-from flyq.raft.single import SingleNode
+from flyq.raft.standalone import StandaloneNode
 from tests.support.raft_group import Companions, Group
 
 TIMEOUT = 20
@@ -84,7 +84,7 @@ class Bench:
 def single_node(
     fs: FileSystem, folder: str, machine: StateMachine, on_failure: Callable[[FlyqError], None], **options: Any
 ) -> Consensus:
-    return SingleNode(fs, folder, machine, cluster_id="cluster-1", on_failure=on_failure, **options)
+    return StandaloneNode(fs, folder, machine, cluster_id="cluster-1", on_failure=on_failure, **options)
 
 
 def group(

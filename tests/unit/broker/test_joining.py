@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker import joining as joining_module
-from flyq.broker.joining import LEVEL, Joining
+from flyq.broker.joining import LEVEL, BrokerRegistrar
 from flyq.host.clock import ManualClock, SystemClock
 from flyq.host.sim_filesystem import SimFileSystem
 from flyq.metadata.commands import BrokerEndpoint, RegisterBroker, decode_command, encode_command
@@ -65,8 +65,8 @@ class World:
         self.index += 1
         return self.machine.apply(self.index, command)
 
-    def joining(self, logs: LogManager, **options: Any) -> Joining:
-        return Joining(
+    def joining(self, logs: LogManager, **options: Any) -> BrokerRegistrar:
+        return BrokerRegistrar(
             logs,
             1,
             lambda: self.machine.image,
@@ -171,7 +171,7 @@ async def test_a_full_disk_gets_the_ballast_or_is_the_end_of_who_is_alone() -> N
 async def test_what_it_notes_of_its_life_waits_for_room_unless_it_is_alone() -> None:
     """Chaos found it: a broker that started on a full disk ended once it was registered."""
 
-    def full(world: World) -> Joining:
+    def full(world: World) -> BrokerRegistrar:
         """Until somebody has asked for room five times."""
         world.apply(encode_command(RegisterBroker(1, 7, bytes(16), ENDPOINTS, tried=[(7, bytes(16))])))
         joining = world.joining(world.logs())

@@ -14,11 +14,14 @@ from flyq.metadata.image import Endpoint, MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError
+from flyq.raft.cluster import ClusterNode
 from flyq.raft.hints import newest_hint
 from flyq.raft.journal_format import JournalHeader, scan
+from flyq.raft.machine_types import RaftConfig
 from flyq.raft.marker import Marker, decode_marker
-from flyq.raft.single import SingleNode
 from flyq.raft.snapshot import decode_snapshot
+from flyq.raft.standalone import NoPeers
+from flyq.raft.term_file import TermVote, encode_term
 
 FORMATS = Path(__file__).parents[2] / "formats"
 
@@ -161,19 +164,21 @@ async def test_a_node_starts_from_them(tmp_path: Path, journal: str) -> None:
     machine = MetadataMachine("golden-cluster")
     failures: list[FlyqError] = []
     images: list[MetadataImage] = [machine.image]
-    node = SingleNode(
+    (folder / "term").write_bytes(encode_term("golden-cluster", 1, TermVote(2)))  # only members reach term 2
+    node = ClusterNode(
         OsFileSystem(),
         str(folder),
         machine,
+        NoPeers(),
         cluster_id="golden-cluster",
-        node_id=1,
-        create=False,
+        config=RaftConfig(node_id=1, voters=(1,)),
         on_failure=failures.append,
     )
     node.subscribe(lambda index, outcome: images.append(outcome.before), lambda index: images.append(machine.image))
     await node.start()
     try:
-        assert node.applied_index() == 6
+        assert node.applied_index() == 5, "the last command"
+        assert node.driver.applied >= 6, "the no-op after it"
         assert machine.image.topics == ()
         check_image(images[-1])
     finally:

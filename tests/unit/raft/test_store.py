@@ -1,4 +1,4 @@
-"""The folder of a node: what it loads, refuses and survives (RF2-RF5, RF18). Crashes at every step."""
+"""The directory of a standalone node: what it loads, refuses and survives (RF2-RF5, RF18). Crashes at every step."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import CorruptState, FlyqError, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
 from flyq.model.limits import GIB
 from flyq.raft.journal_format import GROUP_SIZE, KIND_COMMAND, Entry
-from flyq.raft.store import Loaded, RaftStore
+from flyq.raft.machine_types import AppendGroup, Boot
+from flyq.raft.store import StandaloneStore
 
 FOLDER = "/data/raft"
 
 
-def opened(fs: SimFileSystem, *, create: bool = True, cluster: str = "c", node: int = 0) -> tuple[RaftStore, Loaded]:
-    store = RaftStore(fs, FOLDER, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
+def opened(
+    fs: SimFileSystem, *, create: bool = True, cluster: str = "c", node: int = 0
+) -> tuple[StandaloneStore, Boot]:
+    store = StandaloneStore(fs, FOLDER, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
     return store, store.load(create=create)
 
 
@@ -26,8 +29,8 @@ def command(index: int) -> bytes:
     return b"command %d" % index
 
 
-def entries(first: int, last: int) -> list[Entry]:
-    return [Entry(index, 1, KIND_COMMAND, command(index)) for index in range(first, last + 1)]
+def append(first: int, last: int) -> AppendGroup:
+    return AppendGroup(0, 0, tuple(Entry(index, 1, KIND_COMMAND, command(index)) for index in range(first, last + 1)))
 
 
 def body(index: int) -> bytes:
@@ -35,7 +38,7 @@ def body(index: int) -> bytes:
     return b"\n".join(command(i) for i in range(1, index + 1))
 
 
-def state(loaded: Loaded) -> list[bytes]:
+def state(loaded: Boot) -> list[bytes]:
     found = loaded.snapshot.body.split(b"\n") if loaded.snapshot else []
     return found + [entry.command for entry in loaded.entries]
 
@@ -46,11 +49,11 @@ def commands(last: int) -> list[bytes]:
 
 def filled(fs: SimFileSystem, *, snapshot: int = 0, clean: bool = False) -> None:
     store, _ = opened(fs)
-    store.append(entries(1, 2))
-    store.append(entries(3, 3))
+    store.execute(append(1, 2))
+    store.execute(append(3, 3))
     if snapshot:
         store.save_snapshot(snapshot, 1, body(snapshot))
-    store.append(entries(4, 6))
+    store.execute(append(4, 6))
     if clean:
         store.close()
 
@@ -104,9 +107,9 @@ def test_missing_hints_are_no_damage() -> None:
 def test_a_journal_cut_at_a_group_is_noticed_by_the_hint() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 2))
+    store.execute(append(1, 2))
     size = fs.file_size(f"{FOLDER}/journal")
-    store.append(entries(3, 3))
+    store.execute(append(3, 3))
     fs.open_append(f"{FOLDER}/journal").truncate(size)
     fs.kill()
     before = fs.all_files()
@@ -128,7 +131,7 @@ def test_a_file_of_another_cluster_is_refused(name: str) -> None:
     fs, other = SimFileSystem(), SimFileSystem()
     filled(fs, snapshot=3)
     store, _ = opened(other, cluster="other")
-    store.append(entries(1, 6))
+    store.execute(append(1, 6))
     store.save_snapshot(6, 1, body(6))
     file = fs.open_append(f"{FOLDER}/{name}")
     file.truncate(0)
@@ -140,7 +143,7 @@ def test_a_file_of_another_cluster_is_refused(name: str) -> None:
 def test_an_older_snapshot_is_refused() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 3))
+    store.execute(append(1, 3))
     store.save_snapshot(2, 1, body(2))
     old = fs.read_bytes(f"{FOLDER}/snapshot")
     store.save_snapshot(3, 1, body(3))
@@ -154,7 +157,7 @@ def test_an_older_snapshot_is_refused() -> None:
 def test_a_snapshot_never_moves_back() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 3))
+    store.execute(append(1, 3))
     store.save_snapshot(3, 1, body(3))
     store.save_snapshot(2, 1, body(2))
     assert state(opened(fs)[1]) == commands(3)
@@ -166,14 +169,14 @@ def test_a_journal_that_does_not_match_the_snapshot_is_replaced_by_it() -> None:
     filled(fs, clean=True)
     ahead = SimFileSystem()
     store, _ = opened(ahead)
-    store.append([Entry(i, 2, KIND_COMMAND, command(i)) for i in range(1, 10)])
-    store.save_snapshot(9, 2, body(9))
+    store.execute(append(1, 9))
+    store.save_snapshot(9, 1, body(9))
     file = fs.open_append(f"{FOLDER}/snapshot")
     file.append([ahead.read_bytes(f"{FOLDER}/snapshot")])
     store, loaded = opened(fs)
     assert state(loaded) == commands(9)
     assert store.journal.end_index == 9
-    store.append([Entry(10, 2, KIND_COMMAND, command(10))])
+    store.execute(append(10, 10))
     assert state(opened(fs)[1]) == commands(10)
 
 
@@ -224,10 +227,10 @@ def test_a_flip_in_the_last_group_without_a_hint_cuts_only_that_group() -> None:
 def test_a_failed_write_is_a_failure(kind: str) -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 1))
+    store.execute(append(1, 1))
     fs.fail(kind, 1, errno.EIO, "journal")
     with pytest.raises(StorageFailed, match="cannot be made durable"):
-        store.append(entries(2, 2))
+        store.execute(append(2, 2))
 
 
 def test_after_a_failed_fsync_a_restart_does_not_trust_the_page_cache() -> None:
@@ -235,13 +238,13 @@ def test_after_a_failed_fsync_a_restart_does_not_trust_the_page_cache() -> None:
     journal is written anew before anything counts."""
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 1))
+    store.execute(append(1, 1))
     fs.fail("sync", 1, errno.EIO, "journal")
     with pytest.raises(StorageFailed):
-        store.append(entries(2, 2))
+        store.execute(append(2, 2))
     fs.kill()
     store, loaded = opened(fs)
-    store.append(entries(len(state(loaded)) + 1, 4))
+    store.execute(append(len(state(loaded)) + 1, 4))
     fs.crash("lose")
     assert state(opened(fs)[1]) == commands(4)
 
@@ -249,11 +252,11 @@ def test_after_a_failed_fsync_a_restart_does_not_trust_the_page_cache() -> None:
 def test_a_full_disk_refuses_before_it_writes() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 2))
+    store.execute(append(1, 2))
     fs.limit_space(1000)
     before = fs.all_files()
     with pytest.raises(StorageFull, match="free"):
-        store.append(entries(3, 3))
+        store.execute(append(3, 3))
     with pytest.raises(StorageFull, match="free"):
         store.save_snapshot(2, 1, body(2))
     assert fs.all_files() == before
@@ -261,24 +264,24 @@ def test_a_full_disk_refuses_before_it_writes() -> None:
     fs.limit_space(None)
     store, loaded = opened(fs)
     assert state(loaded) == commands(2)
-    store.append(entries(3, 3))
+    store.execute(append(3, 3))
     assert state(opened(fs)[1]) == commands(3)
 
 
 def test_a_disk_that_fills_within_a_write_refuses_that_command_only(monkeypatch: pytest.MonkeyPatch) -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 2))
+    store.execute(append(1, 2))
     size = fs.file_size(f"{FOLDER}/journal")
     monkeypatch.setattr(fs, "disk_usage", lambda path: DiskUsage(GIB, GIB))  # what the look beforehand saw
     for room in (0, 1, 30):
         fs.limit_space(room)
         with pytest.raises(StorageFull, match=r"journal is full.*free some space"):
-            store.append(entries(3, 4))
+            store.execute(append(3, 4))
         assert fs.file_size(f"{FOLDER}/journal") == size
         assert fs.unsynced(f"{FOLDER}/journal") == 0, "RF3b: the cut is on the disk before what is written next"
     fs.limit_space(None)
-    store.append(entries(3, 3))
+    store.execute(append(3, 3))
     fs.crash("lose")
     assert state(opened(fs)[1]) == commands(3)
 
@@ -291,7 +294,7 @@ def test_a_node_starts_on_a_disk_that_fills_meanwhile(path: str) -> None:
     fs.fail("append", path=path, error=errno.ENOSPC)
     store, loaded = opened(fs)
     assert state(loaded) == commands(6)
-    store.append(entries(7, 7))
+    store.execute(append(7, 7))
     fs.crash("lose")
     assert state(opened(fs)[1]) == commands(7)
 
@@ -306,7 +309,7 @@ def test_a_node_starts_on_a_full_disk(tail: bytes) -> None:
     store, loaded = opened(fs)
     assert state(loaded) == commands(6)
     fs.limit_space(None)
-    store.append(entries(7, 7))
+    store.execute(append(7, 7))
     fs.crash("lose")
     assert state(opened(fs)[1]) == commands(7)
 
@@ -343,13 +346,13 @@ class Story:
             self.append(store, 2)
             store.close()
 
-    def append(self, store: RaftStore, count: int) -> None:
+    def append(self, store: StandaloneStore, count: int) -> None:
         first = store.journal.end_index + 1
         self.proposed = max(self.proposed, first + count - 1)
-        store.append(entries(first, first + count - 1))
+        store.execute(append(first, first + count - 1))
         self.acked = store.journal.end_index
 
-    def check(self, loaded: Loaded) -> None:
+    def check(self, loaded: Boot) -> None:
         """No acknowledged command lost, none twice, the state a prefix of what was proposed."""
         found = state(loaded)
         assert found == commands(len(found))
@@ -414,7 +417,7 @@ def test_every_flip_in_a_rewritten_journal_is_refused_without_a_hint() -> None:
     """RF3c: the rewrite ends with an empty group, or all of it would be one last group, that is, a torn tail."""
     fs = SimFileSystem()
     store, _ = opened(fs)
-    store.append(entries(1, 6))
+    store.execute(append(1, 6))
     store.save_snapshot(2, 1, body(2))
     fs.unlink(f"{FOLDER}/hints")
     path = f"{FOLDER}/journal"

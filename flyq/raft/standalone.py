@@ -1,0 +1,142 @@
+"""The Raft node of a standalone broker: a cluster of one, without a network.
+
+It starts in term 0 and elects itself into term 1 every time. Reusing the term is safe because no other node has a vote
+or a copy of the log, so neither term nor vote is stored and the election works on a full disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import OutcomeUnknown, StorageFull
+from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_PENDING_PROPOSAL_BYTES
+from flyq.raft.cluster import ClusterNode
+from flyq.raft.cluster_driver import Driver
+from flyq.raft.cluster_writer import ClusterWriter
+from flyq.raft.machine_types import Boot, NoteCommit, RaftConfig, SnapshotData, Step, StepDone, StoreTerm
+from flyq.raft.seam import FailureCallback, StateMachine
+from flyq.raft.store import STANDALONE_TERM, StandaloneStore
+from flyq.raft.transport import Receiver
+
+_NO_TIMEOUT_SECONDS = 1e10
+
+
+class NoPeers:
+    """A `Transport` that opens no port."""
+
+    async def start(self, receiver: Receiver) -> None: ...
+
+    async def stop(self) -> None: ...
+
+    def send(self, peer: int, body: bytes) -> bool:
+        return False
+
+    def unsent(self, peer: int) -> int:
+        return 0
+
+
+class _StandaloneWriter(ClusterWriter):
+    def put(self, steps: Sequence[Step]) -> None:
+        """The term is not stored, and `StandaloneStore` writes the commit hint with each append."""
+        for step in steps:
+            if isinstance(step, StoreTerm):
+                self._on_done(StepDone(step.seq, step.generation), None)
+            elif not isinstance(step, NoteCommit):
+                self._queue.put(step)
+
+
+class StandaloneNode(ClusterNode):
+    """Leads from `start` to `stop`. With `create=False` an empty `folder` is refused; see also `ClusterNode`."""
+
+    _writer_class = _StandaloneWriter
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        folder: str,
+        machine: StateMachine,
+        *,
+        cluster_id: str,
+        on_failure: FailureCallback,
+        node_id: int = 0,
+        create: bool = True,
+        clock: Clock | None = None,
+        snapshot_bytes: int = JOURNAL_SNAPSHOT_BYTES,
+        max_pending_bytes: int = MAX_PENDING_PROPOSAL_BYTES,
+    ) -> None:
+        super().__init__(
+            fs,
+            folder,
+            machine,
+            NoPeers(),
+            cluster_id=cluster_id,
+            config=RaftConfig(node_id=node_id, voters=(node_id,), max_pending_bytes=max_pending_bytes),
+            on_failure=on_failure,
+            clock=clock,
+            snapshot_bytes=snapshot_bytes,
+            proposal_seconds=_NO_TIMEOUT_SECONDS,
+        )
+        self._create = create
+
+    async def barrier(self) -> int:
+        """See `Consensus.barrier`. Writes nothing: every committed command was proposed here."""
+        self._check_open()
+        await self._tickets.emptied()
+        if self._failure is not None:
+            raise OutcomeUnknown(self._failure.message)
+        return self.applied_index()
+
+    async def take_snapshot(self) -> None:
+        """See `Consensus.take_snapshot`."""
+        if self._check_open().waits_for_room:
+            await super().barrier()  # restarts the engine if there is space again
+        await super().take_snapshot()
+
+    async def _load(self, writer: ClusterWriter) -> Boot:
+        writer.give_up_room()
+        self._store = store = StandaloneStore(self._fs, self._folder, self._hello.cluster_id, self.node_id)
+        return await writer.call(lambda: store.load(create=self._create))
+
+    def _start_engine(self, boot: Boot) -> Driver:
+        driver = super()._start_engine(boot)
+        driver.turn()  # wins the election
+        return driver
+
+    async def _join(self, driver: Driver) -> None:
+        """Wait until the leader's no-op is committed or refused."""
+        machine = driver.engine.machine
+        await driver.until(lambda: machine.commit == machine.log.last_index)
+
+    async def _hand_over(self) -> None:
+        await self._tickets.emptied()
+
+    def _progressed(self, index: int) -> None:
+        super()._progressed(index)
+        machine = self._live().engine.machine
+        machine.log.compact(index)  # no follower will ask for applied entries
+        machine.deadline()  # drops the timeouts of finished proposals, which would never fire
+
+    def _disk_full(self) -> None:
+        """Refuse the unwritten commands, so that they do not block one that frees space. A Raft leader cannot remove
+        entries from its log, so the engine is stopped; `_admit` starts a new one."""
+        driver = self._live()
+        driver.turn()  # reports what was committed before
+        driver.disk_full()
+        driver.stop()
+        self._tickets.refuse_uncommitted(
+            StorageFull(f"the disk of {self._folder} is full: nothing was written; free some space and try again")
+        )
+
+    def _admit(self, size: int) -> Driver:
+        driver = self._live()
+        if not driver.waits_for_room:
+            return driver
+        assert self._writer is not None
+        self.disk.take_room(size, 0)
+        self._writer.resume()
+        machine, applied = driver.engine.machine, self._applier.index
+        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # only peers would read the body
+        unapplied = machine.entries(applied + 1, machine.commit)
+        return self._start_engine(Boot(snapshot=base, entries=unapplied, commit=machine.commit))

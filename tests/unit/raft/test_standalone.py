@@ -1,0 +1,220 @@
+"""What a standalone node guarantees beyond the conformance suite."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import gc
+import random
+import sys
+import threading
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from flyq.host.clock import ManualClock
+from flyq.host.filesystem import DiskUsage
+from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
+from flyq.model.errors import ConfigError, CorruptState, FlyqError, ForeignFolder, StorageFull
+from flyq.model.limits import GIB
+from flyq.raft.journal_format import KIND_COMMAND, Entry, scan
+from flyq.raft.machine_types import AppendGroup, Step
+from flyq.raft.member_store import MemberStore
+from flyq.raft.seam import Applied
+from flyq.raft.standalone import StandaloneNode
+from flyq.raft.store import StandaloneStore, check_mode
+from tests.conformance.test_consensus import ListMachine, propose_all
+
+FOLDER = "/data/raft"
+
+
+@pytest.fixture
+def fs() -> SimFileSystem:
+    disk = SimFileSystem(1)
+    disk.make_dirs("/data")
+    return disk
+
+
+@contextlib.asynccontextmanager
+async def running(fs: SimFileSystem, machine: Any = None, **options: Any) -> AsyncIterator[StandaloneNode]:
+    failures: list[FlyqError] = []
+    node = StandaloneNode(fs, FOLDER, machine or ListMachine(), cluster_id="c", on_failure=failures.append, **options)
+    await node.start()
+    try:
+        yield node
+    finally:
+        await node.stop()
+    if failures:
+        raise failures[0]
+
+
+async def stored(fs: SimFileSystem) -> list[bytes]:
+    async with running(fs, machine := ListMachine(), create=False):
+        return machine.commands
+
+
+def write_without_noops(fs: SimFileSystem, *, snapshot: bool = False, clean: bool = True) -> None:
+    """Commands a and b, as the first release stored them."""
+    store = StandaloneStore(fs, FOLDER, "c", 0)
+    store.load(create=True)
+    store.execute(AppendGroup(0, 0, (Entry(1, 1, KIND_COMMAND, b"a"), Entry(2, 1, KIND_COMMAND, b"b"))))
+    if snapshot:
+        store.save_snapshot(1, 1, b"1 a\n")
+    if clean:
+        store.close()
+    fs.kill()
+
+
+async def test_nothing_commits_without_the_library(fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running(fs) as node:
+        with monkeypatch.context() as patch:
+            patch.setattr("pysyncobj.SyncObj._onTick", lambda *args: None)
+            before = node.status().commit
+            first = asyncio.ensure_future(node.propose(b"a"))
+            await node.driver.until(lambda: node.status().durable > before)
+            commit = node.status().commit
+        await asyncio.gather(first, node.propose(b"b"))
+    assert commit == before
+
+
+async def test_restarts_keep_term_1_and_write_no_term_file(fs: SimFileSystem) -> None:
+    """The first release appends in term 1 and refuses a term file, so a rollback depends on both."""
+    for _ in range(3):
+        async with running(fs) as node:
+            await node.propose(b"a")
+    assert sorted(fs.list_dir(FOLDER)) == ["hints", "journal", "marker"]
+    assert {entry.term for entry in scan(fs.read_bytes(f"{FOLDER}/journal"), "journal").entries} == {1}
+
+
+@pytest.mark.parametrize("snapshot", [False, True])
+@pytest.mark.parametrize("clean", [False, True])
+@pytest.mark.parametrize("power_cut", [False, True])
+async def test_a_crash_at_any_step_of_the_first_run_on_old_files_loses_nothing(
+    fs: SimFileSystem, snapshot: bool, clean: bool, power_cut: bool
+) -> None:
+    write_without_noops(fs, snapshot=snapshot, clean=clean)
+    step, finished = 0, False
+    while not finished:
+        step += 1
+        disk = fs.fork(step)
+        disk.crash_at(step)
+        allowed = [[b"a", b"b"], [b"a", b"b", b"c"]]
+        with contextlib.suppress(FlyqError, SimulatedCrash):
+            async with running(disk) as node:
+                await node.propose(b"c")
+                del allowed[0]
+                await node.take_snapshot()
+            finished = True
+        disk.crash_at(None)
+        (disk.crash if power_cut else disk.kill)()
+        assert await stored(disk) in allowed
+        assert step < 200
+    assert step > 20
+
+
+async def test_it_starts_leads_and_passes_barriers_on_a_full_disk(fs: SimFileSystem) -> None:
+    write_without_noops(fs)
+    fs.limit_space(0)
+    async with running(fs) as node:
+        assert node.is_leader()
+        with pytest.raises(StorageFull):
+            await node.propose(b"refused")
+        assert await node.barrier() == 2
+        fs.limit_space(None)
+        await node.take_snapshot()
+        assert fs.exists(f"{FOLDER}/snapshot")
+        await node.propose(b"c")
+    assert await stored(fs) == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_commands_refused_during_a_write_never_take_effect(
+    fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(fs, "disk_usage", lambda path: DiskUsage(GIB, GIB))  # a quota does not show there
+    rng = random.Random(seed)
+    confirmed: list[tuple[int, bytes]] = []
+
+    async def propose_many(node: StandaloneNode, task: int) -> None:
+        for n in range(60):
+            if rng.random() < 0.05:
+                fs.fail("append", 1, errno.ENOSPC, "journal")
+            for _ in range(rng.randrange(20)):
+                await asyncio.sleep(0)
+            command = b"%d-%d" % (task, n)
+            with contextlib.suppress(StorageFull):
+                confirmed.append(((await node.propose(command)).index, command))
+            await node.barrier()
+
+    async with running(fs, machine := ListMachine(), snapshot_bytes=2000) as node:
+        await asyncio.gather(*(propose_many(node, task) for task in range(8)))
+    assert 0 < len(confirmed) < 8 * 60
+    assert machine.applied == sorted(confirmed)
+    fs.crash("lose")
+    assert await stored(fs) == machine.commands
+
+
+async def test_a_suspend_during_a_write_fails_nothing(fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, resumed, execute = ManualClock(), threading.Event(), StandaloneStore.execute
+
+    def execute_later(store: StandaloneStore, step: Step) -> None:
+        resumed.wait(20)
+        execute(store, step)
+
+    async with running(fs, clock=clock) as node:
+        monkeypatch.setattr(StandaloneStore, "execute", execute_later)
+        proposal = asyncio.ensure_future(node.propose(b"a"))
+        await node.driver.until(lambda: node.status().pending_proposals == 1)
+        clock.advance(7 * 86_400)
+        node.driver.turn()
+        resumed.set()
+        assert node.is_leader()
+        assert isinstance(await proposal, Applied)
+        await node.propose(b"b")
+
+
+async def test_applied_commands_take_no_memory(fs: SimFileSystem) -> None:
+    blocks = []
+    async with running(fs, machine := ListMachine()) as node:
+        for _ in range(6):
+            await propose_all(node, [b"%d" % n for n in range(1000)])
+            machine.applied.clear()
+            gc.collect()
+            blocks.append(sys.getallocatedblocks())
+    assert blocks[-1] - blocks[1] < 4000, "less than one object per command"
+
+
+@pytest.mark.parametrize("lost", ["", "marker", "journal", "snapshot"])
+def test_a_standalone_directory_is_recognised_even_if_incomplete(fs: SimFileSystem, lost: str) -> None:
+    write_without_noops(fs, snapshot=True)
+    if lost:
+        fs.unlink(f"{FOLDER}/{lost}")
+    with pytest.raises(ConfigError, match="belongs to a standalone broker"):
+        check_mode(fs, "/data", standalone=False)
+
+
+def test_a_member_is_not_taken_for_standalone_after_a_crash_in_its_first_start(fs: SimFileSystem) -> None:
+    for step in range(1, 30):
+        disk = fs.fork(step)
+        disk.crash_at(step)
+        with contextlib.suppress(SimulatedCrash):
+            MemberStore(disk, FOLDER, "c", 0).load_member()
+        disk.crash_at(None)
+        disk.crash()
+        check_mode(disk, "/data", standalone=False)
+        assert not MemberStore(disk, FOLDER, "c", 0).load_member().full
+
+
+async def test_a_member_without_its_term_file_is_recognised_by_a_later_term(fs: SimFileSystem) -> None:
+    store = MemberStore(fs, FOLDER, "c", 0)
+    store.initialise()
+    store.load_member()
+    store.execute(AppendGroup(0, 0, (Entry(1, 2, KIND_COMMAND, b"a"),)))
+    fs.unlink(f"{FOLDER}/term")
+    check_mode(fs, "/data", standalone=False)
+    with pytest.raises(ForeignFolder, match="member of a cluster"):
+        await stored(fs)
+    with pytest.raises(CorruptState, match=r"term is missing.*if all other brokers"):
+        MemberStore(fs, FOLDER, "c", 0).load_member()
