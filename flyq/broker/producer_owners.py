@@ -12,15 +12,13 @@ from hashlib import blake2b
 
 from flyq.metadata.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
+from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.records.header import BatchHeader
 
 OWNERS_LEVEL = 3
 """The feature level from which on ids have owners (M9): an older broker can neither make nor raise them."""
 
-NUMBER_BITS = 38
-"""Ten thousand new producers a second use them up in a year; the 24 bits above are the tag. Who guesses at ids has to
-guess his own tag and that of the other at once."""
-_NUMBERS = 2**NUMBER_BITS
+_NUMBERS = 2**PRODUCER_NUMBER_BITS
 _TAG_BYTES = 3
 
 
@@ -37,7 +35,7 @@ def id_for(number: int, principal: str, image: MetadataImage) -> int:
         raise InvalidRequest("all producer ids are used up")
     text = b"producer %d %s" % (number, principal.encode())
     tag = blake2b(text, key=image.security.secret, digest_size=_TAG_BYTES).digest()
-    return int.from_bytes(tag, "big") << NUMBER_BITS | number
+    return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
 
 
 def number_of(producer_id: int, principal: str, image: MetadataImage) -> int | None:

@@ -21,6 +21,7 @@ from flyq.client.leader_watch import LeaderWatch
 from flyq.client.metadata import MetadataCache, TopicView
 from flyq.client.refresher import Refresher
 from flyq.client.roads import Roads
+from flyq.client.sequences import Identity
 from flyq.client.settings import ClientSettings
 from flyq.model.errors import (
     BrokerUnreachable,
@@ -69,6 +70,8 @@ class Cluster:
         self.events = events or Notifier()
         self.random = random or Random()
         self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
+        self.spare_identities: list[Identity] = []
+        """Left by closed producers for the next ones."""
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
         self._links: dict[int, _Link] = {}

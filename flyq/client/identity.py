@@ -27,9 +27,11 @@ class IdentitySource:
             self._task = self._cluster.spawn(self._fetch(), "flyq-producer-id")
 
     def stop(self) -> None:
-        """Nobody needs one any more."""
+        """Stop fetching, and leave the producer id to the client's next producer."""
         if self._task is not None:
             self._task.cancel()
+        if (spare := self._sequencer.release()) is not None:
+            self._cluster.spare_identities.append(spare)
 
     async def _fetch(self) -> None:
         """Tries for ever what may succeed: records that wait too long fail by themselves. An epoch that was raised
@@ -62,6 +64,9 @@ class IdentitySource:
         self._on_change(None)
 
     async def _ask(self, before: Identity | None) -> Identity:
+        # Only for the first identity: if that one was fenced, older spares probably are too.
+        if self._sequencer.identity is None and self._cluster.spare_identities:
+            return self._cluster.spare_identities.pop()
         request = InitProducerIdRequest() if before is None else InitProducerIdRequest(*before)
         answer = await self._cluster.ask_any(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
         return Identity(answer.producer_id, answer.producer_epoch)

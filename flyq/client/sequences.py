@@ -21,6 +21,7 @@ from flyq.records.header import stamp_producer
 MAX_NUMBERED = 5
 """Batches of a partition with numbers and without an answer: as many as brokers remember (P3, P4)."""
 _MASK = 2**31 - 1
+_MAX_EPOCH = 2**15 - 1
 
 
 class Identity(NamedTuple):
@@ -50,6 +51,17 @@ class Sequencer:
         self.identity = identity
         self.wanted = False
         self._spent = False
+
+    def release(self) -> Identity | None:
+        """Give up the identity of a closed producer, and return the one that another producer may use, if any.
+
+        The next epoch restarts every partition at sequence 0, replaces the state that brokers hold, and fences
+        requests still in flight. Brokers accept a higher epoch without having issued it.
+        """
+        identity, self._spent = self.to_raise, True
+        if identity is None or identity.epoch >= _MAX_EPOCH:
+            return None
+        return Identity(identity.producer_id, identity.epoch + 1)
 
     def forgot(self) -> None:
         """Partitions were forgotten, and with them their next numbers: should they come back they may not begin at 0

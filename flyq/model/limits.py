@@ -93,6 +93,12 @@ LEAST_COMPACTION_KEY_BYTES = 32 * MIB
 # -- producers --------------------------------------------------------------------------------------------
 MAX_PRODUCERS_PER_PARTITION = 10_000
 """Producer ids that a partition's leader remembers at once: about 400 bytes each (P2)."""
+MAX_EVICTED_PAGES = 20_000
+"""Pages of 512 consecutive ids in which a partition records evicted producers: ten million ids a day. With the
+producers' state they fit in one message between brokers."""
+PRODUCER_NUMBER_BITS = 38
+"""Low bits of a producer id that are allocated consecutively; the 24 bits above identify the owner. Ten thousand new
+producers a second use them up in a year."""
 PRODUCER_EXPIRY_MS = 24 * 60 * 60 * 1000
 """A producer that wrote nothing into a partition for that long is forgotten there (P4)."""
 MAX_IDEMPOTENT_DELIVERY_MS = PRODUCER_EXPIRY_MS // 10

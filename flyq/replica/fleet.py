@@ -72,7 +72,7 @@ class Fleet:
 
     def apply(self, image: MetadataImage, delta: Delta, now: Now) -> None:
         """Metadata is `image` now; `delta` is what changed, on this broker and of brokers."""
-        self.around.image = image
+        self.around.set_image(image)
         if delta.brokers:
             self._update_links(now)
             for broker in delta.brokers:

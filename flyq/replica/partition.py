@@ -73,6 +73,11 @@ class Partition:
         return self._damage
 
     @property
+    def producer_limit_problem(self) -> str:
+        """Why the producer limit needs attention; empty if it does not, and on followers."""
+        return self.log.producer_limit_problem(self._shell.around.may_evict_producers) if self.leads else ""
+
+    @property
     def leader_epoch(self) -> int:
         """Of the newest metadata applied here."""
         return self.replica.state.leader_epoch

@@ -10,6 +10,7 @@ from flyq.replica.links import Link
 from flyq.replica.outputs import Outbox
 from flyq.replica.tail import Tails
 from flyq.replica.throttle import Throttle
+from flyq.storage.producer_evictions import EVICTION_LEVEL
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -29,7 +30,7 @@ class Surroundings:
     def __init__(self, me: int, incarnation: int, image: MetadataImage, *, limits: Limits | None = None) -> None:
         self.me = me
         self.incarnation = incarnation
-        self.image = image
+        self.set_image(image)
         self.out = Outbox()
         self.links: dict[int, Link] = {}
         """By peer."""
@@ -37,6 +38,11 @@ class Surroundings:
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
+
+    def set_image(self, image: MetadataImage) -> None:
+        """Apply newer metadata."""
+        self.image = image
+        self.may_evict_producers = all(broker.level >= EVICTION_LEVEL for broker in image.brokers.values())
 
     def incarnation_of(self, broker: int) -> int:
         """INC(broker) in the metadata applied here; 0 = not registered."""

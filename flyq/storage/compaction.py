@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Sequence
 
 import msgspec
 
@@ -48,6 +48,7 @@ class PassSource(msgspec.Struct, frozen=True):
     log_start: int
     expired: int
     protected: Collection[int]
+    evicted_producers: Container[int]
     segment_bytes: int
     free_bytes: int
     new_segment: Callable[[int], Segment]
@@ -141,7 +142,9 @@ class CompactionPass:
     def _prepare(self, left: list[Segment]) -> tuple[list[Segment], Prepared | None]:
         """The oldest of `left`, as many as fit into one new segment; and that, if there is one."""
         source, sources = self.source, left[:1]
-        thinner = Thinner(self._map, self.below, source.expired, source.protected, source.log_start)
+        thinner = Thinner(
+            self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
+        )
         writer = SwapWriter(source.fs, source.folder, left[0], source.new_segment(left[0].base_offset), self._wrote)
         try:
             while True:

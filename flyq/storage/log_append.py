@@ -11,7 +11,7 @@ from flyq.storage.failures import is_full
 from flyq.storage.index_format import MAX_RELATIVE
 from flyq.storage.log_cut import CUTS, LogCut
 from flyq.storage.log_types import AppendResult
-from flyq.storage.producer_check import judge
+from flyq.storage.producer_check import judge, limit_problem
 from flyq.storage.producer_snapshot import drop_snapshots, snapshot_path, write_snapshot
 from flyq.storage.retention import roll_for_retention
 from flyq.storage.segment import ShortWrite
@@ -107,9 +107,13 @@ class LogAppend(LogCut):
         """P2: the producers' state at the log's end, which is on the disk. Raises `OSError`."""
         write_snapshot(self._fs, snapshot_path(self.folder, self._end), self._end, self.producers.rows(self._now_ms()))
 
-    def judge(self, batches: Sequence[tuple[int, BatchHeader]]) -> list[int] | None:
+    def judge(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
         """P3, to be called right before `append` by a leader: None = append them all; see `producer_check.judge`."""
-        return judge(self.producers, batches, self._now_ms())
+        return judge(self.producers, batches, self._now_ms(), may_evict)
+
+    def producer_limit_problem(self, may_evict: bool) -> str:
+        """See `producer_check.limit_problem`."""
+        return limit_problem(self.producers, self._now_ms(), may_evict)
 
     def begin_epoch(self, leader_epoch: int, start_offset: int | None = None) -> None:
         """Worker: make `leader_epoch` durable before its first append (S1), from `start_offset` (default: the end)

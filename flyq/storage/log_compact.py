@@ -92,6 +92,7 @@ class LogCompact(LogCut):
                 self._start,
                 expired_below(state.marks, config, now_ms),
                 self._protected(segments[:count]),
+                self.producers.evicted,
                 config.segment_bytes,
                 keep_free,
                 self._new_segment,

@@ -1,7 +1,7 @@
 """What a leader says to a producer's batches before it appends them (P3). Pure.
 
-In order of judgement: unknown producer, older epoch, newer epoch, next in sequence, duplicate, older than what is
-remembered, gap. Whatever is refused refuses all batches of the request for the partition: nothing is written.
+In order of judgement: evicted or unknown producer, older epoch, newer epoch, next in sequence, duplicate, older than
+the window, gap. Whatever is refused refuses all batches of the request for the partition: nothing is written.
 """
 
 from __future__ import annotations
@@ -23,10 +23,16 @@ NEW = -1
 
 _BEHIND = SEQUENCES // 2
 """A distance of sequences from there on means: behind, not ahead."""
+_RETRY_MS = 120_000
+"""The default delivery timeout: a producer that wrote more recently may still be retrying."""
 
 
-def judge(table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int) -> list[int] | None:
+def judge(
+    table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int, may_evict: bool = False
+) -> list[int] | None:
     """None: append all batches. Else, for each, the base offset of the copy that is in the log already, or `NEW`.
+
+    With `may_evict`, a new producer is admitted to a full table.
 
     Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`
     (details: `below` = an offset above that of the copy).
@@ -43,7 +49,7 @@ def judge(table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_
             and (state.last_sequence + 1) & SEQUENCE_MASK == header.base_sequence
         ):
             return None
-        found = _judge_one(table, header, state, None, 0, now_ms)
+        found = _judge_one(table, header, state, None, 0, now_ms, may_evict)
         return None if found == NEW else [found]
     ahead: dict[int, tuple[int, int]] = {}  # epoch and last sequence once the batches before are appended
     newcomers = 0
@@ -54,7 +60,7 @@ def judge(table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_
             verdicts.append(NEW)
             continue
         state, before = table.live(producer_id, now_ms), ahead.get(producer_id)
-        found = _judge_one(table, header, state, before, newcomers, now_ms)
+        found = _judge_one(table, header, state, before, newcomers, now_ms, may_evict)
         verdicts.append(found)
         if found == NEW:
             newcomers += state is None and before is None
@@ -69,17 +75,23 @@ def _judge_one(
     before: tuple[int, int] | None,
     newcomers: int,
     now_ms: int,
+    may_evict: bool,
 ) -> int:
     """One batch against the log's state and what earlier batches of the request have made of it (`before`)."""
     first, epoch = header.base_sequence, header.producer_epoch
     if before is None:
         if state is None:
+            if header.producer_id in table.evicted:
+                raise FencedProducer(
+                    f"producer {header.producer_id} was evicted after {table.limit:,} other producers wrote to the "
+                    "partition; request a new producer id"
+                )
             if first != 0:
                 raise UnknownProducer(
                     f"producer {header.producer_id} is not known here (its state expired or was lost), and its batch "
                     f"begins at sequence {first}; raise the producer's epoch and begin at 0"
                 )
-            _check_room(table, newcomers, now_ms)
+            _check_room(table, newcomers, now_ms, may_evict)
             return NEW
         before = state.epoch, state.last_sequence
     if epoch < before[0]:
@@ -121,15 +133,36 @@ def _known_copy(header: BatchHeader, state: ProducerState | None, expected: int)
     )
 
 
-def _check_room(table: ProducerTable, newcomers: int, now_ms: int) -> None:
+def _check_room(table: ProducerTable, newcomers: int, now_ms: int, may_evict: bool) -> None:
     if len(table) + newcomers < table.limit:
         return
     table.expire(now_ms)
-    if len(table) + newcomers >= table.limit:
-        raise TooManyProducers(
-            f"the partition remembers {len(table)} producers already, at most {table.limit} are allowed; "
-            "use fewer producer objects, or wait until idle ones expire"
-        )
+    if len(table) + newcomers >= table.limit and (reason := _refusal(table, may_evict)):
+        raise TooManyProducers(reason)
+
+
+def _refusal(table: ProducerTable, may_evict: bool) -> str:
+    if not may_evict:
+        cause = "none can be evicted until all brokers are upgraded"
+    elif table.evicted.is_full:
+        cause = "too many were evicted in the last 24 hours; reuse clients and producers"
+    else:
+        return ""
+    return f"new producers are refused: the partition has reached its limit of {table.limit:,}, and {cause}"
+
+
+def limit_problem(table: ProducerTable, now_ms: int, may_evict: bool) -> str:
+    """Return why the producer limit needs an operator's attention, or an empty string."""
+    if len(table) < table.limit:
+        return ""
+    if reason := _refusal(table, may_evict):
+        return reason
+    if table.longest_idle_ms(now_ms) >= _RETRY_MS:
+        return ""
+    return (
+        f"{table.limit:,} producers were seen within {_RETRY_MS // 1000} s, so one may be evicted while it retries and "
+        "fail with DeliveryUnknown; reuse clients and producers"
+    )
 
 
 def _last_sequence(header: BatchHeader) -> int:

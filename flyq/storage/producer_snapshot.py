@@ -25,7 +25,7 @@ RESET_FILE = "reset.psnap"
 _KIND = b"FQPS"
 _DIGITS = 20
 _LIMIT = 64 * MIB
-"""Far above the largest: MOST_FOLDED producers with about 110 bytes each."""
+"""Far above the largest: 30,000 rows of about 110 bytes each."""
 
 Rows = Sequence[tuple[int, int, int, bytes]]
 """See `ProducerTable.rows`."""

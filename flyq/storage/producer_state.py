@@ -10,21 +10,20 @@ Times are ms of a clock that never goes back. The dictionary is in the order of 
 from __future__ import annotations
 
 import struct
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
 
 from flyq.model.limits import MAX_PRODUCERS_PER_PARTITION, PRODUCER_EXPIRY_MS
+from flyq.storage.producer_evictions import FIRST_PAGE_ROW, EvictedProducers
 
 WINDOW = 5
 """Batches remembered of each producer; a client has no more than that many unanswered in a partition (P4)."""
 SEQUENCES = 2**31
 """Sequences count records and go from 2^31 - 1 to 0 (P4)."""
 SEQUENCE_MASK = SEQUENCES - 1
-MOST_FOLDED = 2 * MAX_PRODUCERS_PER_PARTITION
-"""A follower cannot refuse what its leader took, and its clock may expire later: only beyond that the producer that
-was idle for longest is forgotten."""
 
 _ENTRY = struct.Struct(">IIQ")
 _RANGE = struct.Struct(">II")
@@ -63,13 +62,13 @@ class ProducerState(msgspec.Struct, gc=False):
 
 
 class ProducerTable:
-    """All producers of a partition. One owner; nothing here waits or fails."""
+    """The producers of a partition. Beyond `limit` the least recently used one is evicted. One owner; nothing here
+    waits or fails."""
 
-    def __init__(self, limit: int = MAX_PRODUCERS_PER_PARTITION, most: int = MOST_FOLDED) -> None:
+    def __init__(self, limit: int = MAX_PRODUCERS_PER_PARTITION) -> None:
         self.limit = limit
-        self._most = most
-        self._states: dict[int, ProducerState] = {}
-        self._newest = -1
+        self.evicted = EvictedProducers()
+        self._states: OrderedDict[int, ProducerState] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._states)
@@ -106,22 +105,27 @@ class ProducerTable:
             state.window = state.window[-_KEPT:] + entry
             state.last_sequence = last
             state.seen_ms = now_ms
-            if producer_id == self._newest:
-                return
-            del states[producer_id]
-        else:
-            if state is not None:
-                del states[producer_id]
-            elif len(states) >= self._most:
-                self.expire(now_ms)
-                if len(states) >= self._most:
-                    del states[next(iter(states))]
-            state = ProducerState(epoch, last, now_ms, entry)
-        states[producer_id] = state
-        self._newest = producer_id
+            states.move_to_end(producer_id)
+            return
+        states[producer_id] = ProducerState(epoch, last, now_ms, entry)
+        states.move_to_end(producer_id)
+        if len(states) > self.limit:
+            self._evict(now_ms)
+
+    def _evict(self, now_ms: int) -> None:
+        self.expire(now_ms)
+        while len(self._states) > self.limit:
+            producer_id, state = next(iter(self._states.items()))
+            self.evicted.add(producer_id, state.seen_ms)  # first, so that a worker finds it in one of the two
+            del self._states[producer_id]
+
+    def longest_idle_ms(self, now_ms: int) -> int:
+        """Return the idle time of the producer that would be evicted next; 0 if there is none."""
+        return next((now_ms - state.seen_ms for state in self._states.values()), 0)
 
     def expire(self, now_ms: int) -> int:
         """Forget whose last batch is PRODUCER_EXPIRY_MS old; returns how many."""
+        self.evicted.expire(now_ms)
         gone = []
         for producer_id, state in self._states.items():
             if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS:
@@ -134,15 +138,17 @@ class ProducerTable:
     # -- snapshots ----------------------------------------------------------------------------------------
 
     def rows(self, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """(producer id, epoch, ms idle, window) of each, idle for longest first."""
+        """(producer id, epoch, ms idle, window) of each, idle for longest first, after the pages of evicted ids."""
         states = list(self._states.items())
-        return [(number, state.epoch, max(0, now_ms - state.seen_ms), state.window) for number, state in states]
+        rows = [(number, state.epoch, max(0, now_ms - state.seen_ms), state.window) for number, state in states]
+        return self.evicted.rows(now_ms) + rows
 
     def rows_then(self, then: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
         """`rows` of what the log held earlier, without who is forgotten by now (P4); idle since as known now."""
         states = list(self._states.items())
         found = [(number, state.seen_ms, then._states.get(number)) for number, state in states]
-        return [(n, old.epoch, max(0, now_ms - seen), old.window) for n, seen, old in found if old is not None]
+        rows = [(n, old.epoch, max(0, now_ms - seen), old.window) for n, seen, old in found if old is not None]
+        return self.evicted.rows(now_ms) + rows
 
     def load(self, rows: Iterable[tuple[int, int, int, bytes]], now_ms: int) -> None:
         """Add what `rows` gave, with the idle times that were saved. Raises `ValueError` for what it cannot have
@@ -160,8 +166,10 @@ class ProducerTable:
             found.append((now_ms - idle_ms, producer_id, ProducerState(epoch, last, now_ms - idle_ms, window)))
         found.sort(key=lambda item: item[0])
         for _, producer_id, state in found:
-            self._states[producer_id] = state
-            self._newest = producer_id
+            if producer_id >= FIRST_PAGE_ROW:
+                self.evicted.load_row(producer_id, state.window, state.seen_ms)
+            else:
+                self._states[producer_id] = state
 
     def facts(self) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
         """Epoch and window of each producer: what must be the same on every replica (I13)."""
@@ -170,4 +178,4 @@ class ProducerTable:
 
 def windows(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
     """Base offsets of all remembered batches in `rows`."""
-    return frozenset(base for row in rows for _, _, base in _ENTRY.iter_unpack(row[3]))
+    return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in _ENTRY.iter_unpack(row[3]))

@@ -11,7 +11,7 @@ What stands at or behind `below` is not looked at.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Container, Sequence
 from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
@@ -39,10 +39,17 @@ class Thinner:
     """For one run of batches in their order: `feed` each, then `end`. Each gives what is written.
 
     `newest` has the newest offset of each key between `compacted_to` and `below`; tombstones below `expired` go;
-    `protected` are base offsets of batches that must not become holes; no hole reaches across `log_start`."""
+    `protected` are base offsets of batches that must not become holes; no hole reaches across `log_start`. Batches of
+    `evicted` producers keep their headers too, or a replica that catches up would take a retry for a new batch."""
 
     def __init__(
-        self, newest: KeyMap, below: int, expired: int, protected: Collection[int], log_start: int = 0
+        self,
+        newest: KeyMap,
+        below: int,
+        expired: int,
+        protected: Collection[int],
+        log_start: int = 0,
+        evicted: Container[int] = (),
     ) -> None:
         self.records_before = self.records_after = 0
         self.horizon = 0
@@ -53,6 +60,7 @@ class Thinner:
         self._below = below
         self._expired = expired
         self._protected = protected
+        self._evicted = evicted
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
         """First offset, offset behind, leader epoch."""
@@ -66,7 +74,7 @@ class Thinner:
         if header.is_hole:
             return self._dig(header, bytes(batch))
         if header.record_count == 0:
-            if header.base_offset in self._protected:
+            if self._keeps_header(header):
                 return self._put(header, batch, unchanged=True)
             return self._dig(header)
         self.records_before += header.record_count
@@ -96,9 +104,12 @@ class Thinner:
         if kept:
             thin = thin_batch(header, columns, kept)
             return self._put(header, thin, max_timestamp=int.from_bytes(thin[35:43], "big"))
-        if header.base_offset in self._protected:
+        if self._keeps_header(header):
             return self._put(header, emptied_batch(header))
         return self._dig(header)
+
+    def _keeps_header(self, header: BatchHeader) -> bool:
+        return header.base_offset in self._protected or header.producer_id in self._evicted
 
     def _without_expired(
         self,

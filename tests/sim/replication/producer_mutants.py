@@ -112,9 +112,9 @@ def f6_a_new_copy_is_told_what_is_left() -> Patches:
 def _taken(*errors: type[FlyqError]) -> Any:
     """A leader that appends what it should refuse with one of `errors`."""
 
-    def lenient(table: Any, batches: Any, now_ms: int) -> Any:
+    def lenient(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
         try:
-            return judge(table, batches, now_ms)
+            return judge(table, batches, now_ms, may_evict)
         except errors:
             return None
 
@@ -125,8 +125,8 @@ def _taken(*errors: type[FlyqError]) -> Any:
 def p3_copies_are_appended() -> Patches:
     """P3: what is in the window is appended again."""
 
-    def again(table: Any, batches: Any, now_ms: int) -> None:
-        judge(table, batches, now_ms)
+    def again(table: Any, batches: Any, now_ms: int, may_evict: bool) -> None:
+        judge(table, batches, now_ms, may_evict)
 
     yield log_append, "judge", again
 
@@ -209,14 +209,14 @@ def p4_nobody_is_forgotten() -> Patches:
 def p4_sequences_end() -> Patches:
     """P4: behind the highest sequence comes none."""
 
-    def stuck(table: Any, batches: Any, now_ms: int) -> Any:
+    def stuck(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
         for _, header in batches:
             if (
                 header.producer_id >= 0
                 and header.base_sequence + header.last_offset_delta > producer_state.SEQUENCE_MASK
             ):
                 raise OutOfOrderSequence
-        return judge(table, batches, now_ms)
+        return judge(table, batches, now_ms, may_evict)
 
     yield log_append, "judge", stuck
 

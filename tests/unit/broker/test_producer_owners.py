@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 
 from flyq.broker.handlers.init_producer_id import InitProducerIdHandler
-from flyq.broker.producer_owners import NUMBER_BITS, OWNERS_LEVEL, check_owner, id_for, number_of
+from flyq.broker.producer_owners import OWNERS_LEVEL, check_owner, id_for, number_of
 from flyq.metadata.commands import RegisterBroker, encode_command
 from flyq.metadata.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.security_commands import SECURITY_LEVEL
 from flyq.model.errors import FencedProducer, InvalidRequest
+from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.security import SecurityView
 from flyq.protocol import apis
 from flyq.protocol.producer_messages import InitProducerIdRequest
@@ -34,7 +35,7 @@ def test_an_id_is_good_for_its_owner_only() -> None:
     ann, bob = id_for(5, "User:ann", SECURE), id_for(5, "User:bob", SECURE)
     assert ann != bob and number_of(ann, "User:ann", SECURE) == 5
     check_owner(batches(ann, -1), "User:ann", SECURE)
-    for made_up in (bob, 5, ann + 1, ann + 2**NUMBER_BITS):
+    for made_up in (bob, 5, ann + 1, ann + 2**PRODUCER_NUMBER_BITS):
         with pytest.raises(FencedProducer, match="not given to User:ann; ask for a new one"):
             check_owner(batches(ann, made_up), "User:ann", SECURE)
 
@@ -46,9 +47,9 @@ def test_the_form_of_an_id_stays() -> None:
 
 
 def test_there_is_an_end() -> None:
-    id_for(2**NUMBER_BITS - 1, "User:ann", SECURE)
+    id_for(2**PRODUCER_NUMBER_BITS - 1, "User:ann", SECURE)
     with pytest.raises(InvalidRequest, match="used up"):
-        id_for(2**NUMBER_BITS, "User:ann", SECURE)
+        id_for(2**PRODUCER_NUMBER_BITS, "User:ann", SECURE)
 
 
 def test_without_names_ids_are_numbers_and_anybodys() -> None:

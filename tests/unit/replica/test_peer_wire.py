@@ -9,11 +9,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.errors import FrameTooLarge, MalformedFrame
-from flyq.model.limits import MAX_BATCH_BYTES, MAX_PEER_HEAD, MAX_PEER_PAYLOAD, MIB
+from flyq.model.limits import (
+    MAX_BATCH_BYTES,
+    MAX_EVICTED_PAGES,
+    MAX_PEER_HEAD,
+    MAX_PEER_PAYLOAD,
+    MAX_PRODUCERS_PER_PARTITION,
+    MIB,
+)
 from flyq.replica.messages import PartitionPush, PeerFrame, encode_frame
 from flyq.replica.peer_wire import MAX_PEER_MESSAGE, PeerKind, decode_message, encode_message
 from flyq.storage.producer_snapshot import encode_snapshot
-from flyq.storage.producer_state import ENTRY_SIZE, MOST_FOLDED, WINDOW
+from flyq.storage.producer_state import ENTRY_SIZE, WINDOW
 
 WITH_PAYLOAD = [PeerKind.FRAME, PeerKind.CALL, PeerKind.ANSWER]
 
@@ -88,7 +95,11 @@ def test_the_largest_message_goes_and_a_larger_one_does_not() -> None:
 def test_the_largest_batch_fits_with_all_producers_before_it() -> None:
     """F6: so begins whoever copies a log whose start lies there."""
     row = (2**62, 2**15 - 1, 2**62, bytes(WINDOW * ENTRY_SIZE))
-    push = PartitionPush(*[2**30] * 11, bytes(MAX_BATCH_BYTES), encode_snapshot(2**62, [row] * MOST_FOLDED))
+    push = PartitionPush(
+        *[2**30] * 11,
+        bytes(MAX_BATCH_BYTES),
+        encode_snapshot(2**62, [row] * (MAX_PRODUCERS_PER_PARTITION + MAX_EVICTED_PAGES)),
+    )
     assert len(push.producers) > MIB
     head, payload = encode_frame(PeerFrame(1, 1, 1, 0, (push,)))
     assert encode_message(PeerKind.FRAME, 0, 0, head, payload)[1:] == [push.data, push.producers]

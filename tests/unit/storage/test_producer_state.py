@@ -59,7 +59,7 @@ def test_idle_producers_expire() -> None:
 
 def test_memory_is_bounded_on_followers_too() -> None:
     """The one that was idle for longest goes first."""
-    table = filled(*((pid, 0, 0, 1, pid) for pid in range(5)), most=4)
+    table = filled(*((pid, 0, 0, 1, pid) for pid in range(5)), limit=4)
     assert list(table) == [1, 2, 3, 4]
     table.appended(1, 0, 1, 0, 9, 0)
     table.appended(9, 0, 0, 0, 10, 0)
