@@ -12,9 +12,10 @@ def main() -> None:
     if os.getpid() == 1:  # of a container: the kernel ignores SIGTERM there until somebody listens
         signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
     from flyq.cli.root import run
-    from flyq.host.standard_streams import occupy_standard_streams
+    from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams
 
     occupy_standard_streams()
+    configure_output_encoding()
     sys.exit(run(sys.argv[1:]))
 
 

@@ -16,6 +16,8 @@ from flyq.app.config_cluster import ClusterSection, PeerSection, check_cluster, 
 from flyq.app.config_sources import read_environment, read_toml
 from flyq.app.config_values import (
     Key,
+    address,
+    bind_host,
     boolean,
     certificate_rules,
     choice,
@@ -24,6 +26,7 @@ from flyq.app.config_values import (
     is_loopback,
     size,
     text,
+    text_list,
     topic_default_keys,
 )
 from flyq.model.errors import ConfigError
@@ -170,9 +173,9 @@ KEYS: dict[str, Key] = {
     "broker.first_user": Key(
         text(), "file of a new cluster's first user, who may do everything; empty = nobody is asked who he is"
     ),
-    "listen.host": Key(text(255), "address to listen on"),
+    "listen.host": Key(bind_host, "address to listen on"),
     "listen.port": Key(_PORT, "port for clients; 0 = any free one"),
-    "listen.advertise": Key(text(300), "host:port told to clients; empty = the address that they connected to"),
+    "listen.advertise": Key(address, "host:port told to clients; empty = the address that they connected to"),
     "listen.insecure": Key(boolean, "allow plain text on an address that other machines can reach"),
     "listen.certificate": Key(text(), "file of the certificate that clients are shown (PEM); empty = plain text"),
     "listen.key": Key(text(), "file of its private key (PEM)"),
@@ -186,7 +189,7 @@ KEYS: dict[str, Key] = {
     "cluster.brokers": Key(
         members, "all brokers, this one too, the same list on each: id@host:peer_port:raft_port; empty = it is alone"
     ),
-    "peer.host": Key(text(255), "address on which the other brokers reach this one"),
+    "peer.host": Key(bind_host, "address on which the other brokers reach this one"),
     "peer.port": Key(_PORT, "port for replication and calls of other brokers"),
     "peer.raft_port": Key(_PORT, "port for the metadata's consensus"),
     "peer.authority": Key(text(), "file of the cluster's authority (PEM)"),
@@ -233,7 +236,7 @@ KEYS: dict[str, Key] = {
     "telemetry.metrics_per": Key(
         choice("partition", "topic"), "what has a series of its own in /metrics; `topic` where partitions are too many"
     ),
-    "client.bootstrap_servers": Key(text(), "brokers that the command line asks first: host:port, ..."),
+    "client.bootstrap_servers": Key(text_list, "brokers that the command line asks first: host:port, ..."),
     "client.client_id": Key(text(255), "name of the command line in the broker's log and metrics"),
     "client.timeout_ms": Key(_TIMEOUT, "longest time for one command's request"),
     "client.tls": Key(boolean, "speak TLS with brokers; an authority or a certificate means the same"),

@@ -7,8 +7,9 @@ import tomllib
 from collections.abc import Iterator, Mapping
 
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import ConfigError
+from flyq.model.errors import ConfigError, UsageError
 from flyq.model.limits import MIB
+from flyq.model.text import decode_text
 
 _PREFIX = "FLYQ_"
 _MAX_FILE = MIB
@@ -28,9 +29,14 @@ def read_toml(path: str) -> list[tuple[str, object]]:
 def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
     """The settings in the bytes of the file `path`. Raises `ConfigError`."""
     try:
-        document = tomllib.loads(data.decode("utf-8"))
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
+        document = tomllib.loads(decode_text(data, f"configuration file {path}"))
+        repr(document)  # a hexadecimal integer of any size parses, but cannot be converted to text
+    except UsageError as error:
+        raise ConfigError(error.message) from None
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise ConfigError(f"configuration file {path} is not valid TOML: {error}") from None
+    except ValueError:
+        raise ConfigError(f"configuration file {path} is not valid TOML: an integer has too many digits") from None
     return list(_flatten(path, document))
 
 
@@ -41,6 +47,11 @@ def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, obje
                 f"configuration file {path}: {section!r} stands outside a section; write for example [listen] above it"
             )
         for key, value in content.items():
+            if isinstance(value, dict) and value:
+                dotted = f"{key}.{next(iter(value))}"
+                raise ConfigError(
+                    f"configuration file {path}: {dotted!r} in [{section}]: write keys with underscores, not dots"
+                )
             yield f"{section}.{key}", value
 
 

@@ -6,11 +6,14 @@ TOML gives typed values, the environment and flags give text; both go through th
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from flyq.model.errors import ConfigError
+from flyq.model.addresses import parse_address
+from flyq.model.config_input import rewrite_value
+from flyq.model.errors import ConfigError, UsageError
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, field_name
 from flyq.model.units import parse_duration_ms, parse_size
 from flyq.security.principal_rules import parse_rule
@@ -63,25 +66,67 @@ def _in_range(number: int, low: int, high: int) -> int:
 
 
 def text(max_length: int = 4096) -> Parser:
-    """Any text without control characters."""
+    """Any text without control characters. A final line ending, as secret files have, is removed."""
 
     def parse(value: object) -> str:
         if not isinstance(value, str):
             raise ConfigError(f"must be text, not {value!r}")
-        if len(value) > max_length or not (value.isprintable() or not value):
-            raise ConfigError(f"must be printable text of at most {max_length} characters")
+        value = value.rstrip("\r\n")
+        wanted = f"must be printable text of at most {max_length} characters"
+        if len(value) > max_length:
+            raise ConfigError(f"{wanted}; it has {len(value)}")
+        if unprintable := next((c for c in value if not c.isprintable()), None):
+            raise ConfigError(f"{wanted}; it contains {unprintable!r}")
         return value
 
     return parse
 
 
+def address(value: object) -> str:
+    """`host` or `host:port`; may be empty."""
+    given = text(300)(value)
+    if not given:
+        return ""
+    host, port = _split_address(given)
+    return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
+
+
+def bind_host(value: object) -> str:
+    """A host name or IP address without a port; may be empty."""
+    given: str = text(255)(value)
+    with contextlib.suppress(ValueError):
+        ipaddress.ip_address(given.strip("[]"))
+        return given
+    host, port = _split_address(given) if given else ("", None)
+    if port is not None:
+        raise ConfigError(f"must be a host without a port, not {given!r}; the port is a separate setting")
+    return host
+
+
+def _split_address(given: str) -> tuple[str, int | None]:
+    try:
+        return parse_address(given)
+    except UsageError as error:
+        raise ConfigError(error.message) from None
+
+
+def text_list(value: object) -> str:
+    """Comma-separated text, or a TOML array of strings."""
+    return str(text()(_joined(value)))
+
+
+def _joined(value: object) -> object:
+    return ",".join(value) if isinstance(value, list) and all(isinstance(item, str) for item in value) else value
+
+
 def choice(*allowed: str) -> Parser:
-    """One of a few words."""
+    """One of a few words, in any case."""
 
     def parse(value: object) -> str:
-        if value not in allowed:
+        word = str(value).strip().lower()
+        if word not in allowed:
             raise ConfigError(f"must be one of {', '.join(allowed)}, not {value!r}")
-        return str(value)
+        return word
 
     return parse
 
@@ -93,7 +138,7 @@ def boolean(value: object) -> bool:
     """TOML's true and false; in the environment also yes/no, on/off, 1/0."""
     if isinstance(value, bool):
         return value
-    found = _BOOLEANS.get(value.lower()) if isinstance(value, str) else None
+    found = _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else None
     if found is None:
         raise ConfigError(f"must be true or false, not {value!r}")
     return found
@@ -115,8 +160,9 @@ def topic_default(key: str) -> Parser:
     known = TOPIC_CONFIG_KEYS[key]
 
     def parse(value: object) -> int | float | str:
+        given = str(value) if type(value) is float else _text_of(_joined(value), "text or a number")
         try:
-            return known.parse(str(value) if type(value) is float else _text_of(value, "text or a number"))
+            return known.parse(rewrite_value(key, given))
         except ValueError as error:
             raise ConfigError(str(error)) from None
 

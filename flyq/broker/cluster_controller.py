@@ -16,6 +16,7 @@ from flyq.broker.services import Services
 from flyq.metadata.commands import AlterClusterConfigs, ElectPreferred, LedPartition, UncleanRecover
 from flyq.metadata.group_image import OFFSETS_TOPIC
 from flyq.metadata.image import MetadataImage, PartitionState
+from flyq.model.config_input import normalize_config
 from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
@@ -28,7 +29,6 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import canonical_config
 from flyq.protocol.cluster_messages import (
     AlterConfigsRequest,
     Election,
@@ -129,10 +129,11 @@ class ClusterController:
     async def alter_configs(self, wanted: AlterConfigsRequest, deadline: float) -> dict[str, str]:
         """Cluster-wide values; returns all that are set then. A changed min.insync.replicas settles every partition
         that it concerns in the same command (M5)."""
-        check_strategies(canonical_config(wanted.set_configs))
+        configs = normalize_config(wanted.set_configs)
+        check_strategies(configs)
         if not wanted.set_configs and not wanted.remove_configs:
             raise InvalidConfig("nothing is to be changed cluster-wide")
-        command = AlterClusterConfigs(dict(wanted.set_configs), list(wanted.remove_configs), wanted.expected)
+        command = AlterClusterConfigs(configs, list(wanted.remove_configs), wanted.expected)
         told: dict[str, Any] = self._proposer.try_out(command)
         if not wanted.validate_only:
             told = await self._proposer.propose(command, wanted.timeout_ms)

@@ -22,6 +22,7 @@ from flyq.metadata.commands import (
     DeleteTopic,
 )
 from flyq.metadata.image import TopicState
+from flyq.model.config_input import normalize_config
 from flyq.model.errors import (
     InvalidConfig,
     InvalidRequest,
@@ -30,7 +31,7 @@ from flyq.model.errors import (
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.model.registry import Registry
-from flyq.model.topic_config import canonical_config, strategies_of_partitions
+from flyq.model.topic_config import strategies_of_partitions
 from flyq.protocol.messages import NewTopic, TopicAlteration
 from flyq.security.validators import check_validator_names
 from flyq.storage.compaction_choice import COMPACTION_STRATEGIES
@@ -94,12 +95,13 @@ class Controller:
         """Make a topic; returns when all its partitions can be written, wherever they are led (M7)."""
         image = self._services.image()
         check_topic_name(wanted.name)
-        check_strategies(canonical_config(wanted.configs), wanted.partitions)
+        configs = normalize_config(wanted.configs)
+        check_strategies(configs, wanted.partitions)
         command = CreateTopic(
             name=wanted.name,
             partitions=wanted.partitions,
             replication_factor=wanted.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.brokers)),
-            configs=wanted.configs,
+            configs=configs,
             time_ms=self._services.wall_ms(),
         )
         if dry_run:
@@ -124,12 +126,13 @@ class Controller:
         partitions before the configuration, which can then fail only if the topic is deleted meanwhile."""
         topic = await self._changeable(wanted.name, deadline)
         count = wanted.partitions or len(topic.partitions)
-        check_strategies(canonical_config(wanted.set_configs), count)
+        configs = normalize_config(wanted.set_configs)
+        check_strategies(configs, count)
         commands: list[Command] = []
         if wanted.partitions:
             commands.append(AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions)))
         if wanted.set_configs or wanted.remove_configs:
-            commands.append(AlterTopicConfigs(topic.topic_id, dict(wanted.set_configs), list(wanted.remove_configs)))
+            commands.append(AlterTopicConfigs(topic.topic_id, configs, list(wanted.remove_configs)))
         if not commands:
             raise InvalidRequest(f"nothing to change for topic {wanted.name!r}")
         for command in commands:

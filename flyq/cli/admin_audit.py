@@ -13,10 +13,10 @@ from flyq.cli.exit_codes import OK, UNHEALTHY
 from flyq.cli.options import format_option
 from flyq.cli.output import JSON, Column, emit, emit_json
 from flyq.cli.root import EXIT_CODES
-from flyq.cli.times import EXAMPLES, format_time_ms, parse_time_ms
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import UsageError
+from flyq.model.times import EXAMPLES, format_time_ms, parse_time_ms
 from flyq.security.audit import EVENTS, read_line, verify
 from flyq.security.audit_files import FOLDER, contents
 

@@ -11,13 +11,14 @@ from flyq.cli.options import (
     confirm,
     dry_run_option,
     format_option,
-    parse_configs,
+    parse_topic_configs,
     regex_option,
     target_options,
     topics_argument,
     yes_option,
 )
 from flyq.cli.output import Column, emit
+from flyq.cli.previews import show_retention
 from flyq.cli.results import Results
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
@@ -117,7 +118,8 @@ def alter_configs(
         raise UsageError("name topics, or give --cluster")
     if not pairs and not removed:
         raise UsageError("nothing is to be changed; give -c KEY=VALUE or --remove KEY")
-    values = parse_configs(pairs)
+    values = parse_topic_configs(pairs)
+    show_retention(values)
     timeout_ms = target.settings.timeout_ms
 
     async def work() -> Results:

@@ -20,15 +20,16 @@ from flyq.cli.options import (
     topics_argument,
     yes_option,
 )
-from flyq.cli.output import Column, emit
+from flyq.cli.output import Column, emit, note
+from flyq.cli.previews import describe_time, preview_deletion
 from flyq.cli.results import Results
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
-from flyq.cli.times import parse_time_ms
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.names import check_changeable
+from flyq.model.times import parse_time_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -109,6 +110,9 @@ def delete_records(
         async with target.connect() as client:
             tps = await find_partitions(client, [topic], chosen, regex=False)
             before = await _before(client, tps, spec.kind, spec.value)
+            if spec.kind is From.TIME:
+                note(f"{topic}: the cutoff is {describe_time(spec.value)}")
+            await preview_deletion(client, topic, before)
             if not dry_run:
                 confirm(f"Delete the oldest records of {len(tps)} partitions of {topic}?", yes=yes)
             results = Results()

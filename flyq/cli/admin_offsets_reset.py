@@ -19,13 +19,15 @@ from flyq.cli.options import (
     target_options,
     yes_option,
 )
+from flyq.cli.output import note
+from flyq.cli.previews import describe_time
 from flyq.cli.results import Results
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
-from flyq.cli.times import parse_time_ms
 from flyq.host.clock import SystemClock
 from flyq.model.errors import ConfigError, UnknownGroup, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.times import parse_time_ms
 from flyq.model.units import parse_duration_ms
 
 _LARGEST = 2**62
@@ -79,7 +81,9 @@ def reset_offsets(
         None if to_offset is None else Goal(To.OFFSET, to_offset),
         None if shift_by is None else Goal(To.SHIFT, shift_by),
         None if by_duration is None else Goal(To.TIME, _ago(by_duration)),
-        None if to_datetime is None else Goal(To.TIME, parse_time_ms(to_datetime, SystemClock().wall_ms())),
+        None
+        if to_datetime is None
+        else Goal(To.TIME, parse_time_ms(to_datetime.removeprefix("@"), SystemClock().wall_ms())),
         None if from_file is None else Goal(To.FILE),
     ]
     chosen = [goal for goal in goals if goal is not None]
@@ -88,6 +92,8 @@ def reset_offsets(
             "say where to: one of --to-earliest, --to-latest, --to-offset, --shift-by, --by-duration, --to-datetime, "
             "--from-file"
         )
+    if chosen[0].kind is To.TIME:
+        note(f"the target time is {describe_time(chosen[0].value)}")
     offsets = parse_offsets(read_file(from_file)) if from_file is not None else None
     work = _work(
         target, name, topics, parse_numbers(numbers), chosen[0], offsets, regex=regex, dry_run=dry_run, yes=yes
@@ -97,7 +103,7 @@ def reset_offsets(
 
 def _ago(duration: str) -> int:
     try:
-        return max(0, SystemClock().wall_ms() - parse_duration_ms(duration))
+        return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration)))
     except ConfigError as error:
         raise UsageError(f"--by-duration: {error.message}") from None
 

@@ -15,9 +15,9 @@ from flyq.cli.output import Column, emit, note
 from flyq.cli.results import error_document
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
-from flyq.cli.times import format_time_ms
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader, UnknownBroker, error_from_code
+from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 
 if TYPE_CHECKING:

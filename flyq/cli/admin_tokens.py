@@ -12,10 +12,10 @@ from flyq.cli.options import confirm, dry_run_option, format_option, target_opti
 from flyq.cli.output import JSON, Column, emit, emit_json, note
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
-from flyq.cli.times import format_time_ms
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
 from flyq.model.security import Operation
+from flyq.model.times import format_time_ms
 from flyq.model.units import parse_duration_ms
 
 NEVER = "never"

@@ -12,12 +12,13 @@ from flyq.cli.options import (
     dry_run_option,
     format_option,
     matching,
-    parse_configs,
+    parse_topic_configs,
     regex_option,
     target_options,
     yes_option,
 )
 from flyq.cli.output import JSON, Column, emit, emit_json, emit_table, number_list
+from flyq.cli.previews import offset_ranges, preview_deletion, show_deletion, show_retention
 from flyq.cli.results import Results
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
@@ -169,7 +170,11 @@ def create(
     form: str,
 ) -> int:
     """Create topics; returns when they can be written."""
-    spec = {"num_partitions": partitions, "replication_factor": replication_factor, "configs": parse_configs(configs)}
+    spec = {
+        "num_partitions": partitions,
+        "replication_factor": replication_factor,
+        "configs": parse_topic_configs(configs),
+    }
 
     async def work() -> dict[str, TopicOutcome]:
         async with target.connect() as client:
@@ -210,7 +215,9 @@ def alter(
     form: str,
 ) -> int:
     """Change configurations of topics, or their number of partitions (which can only grow)."""
-    spec = {"set": parse_configs(configs), "remove": list(removed), "num_partitions": partitions or 0}
+    values = parse_topic_configs(configs)
+    show_retention(values)
+    spec = {"set": values, "remove": list(removed), "num_partitions": partitions or 0}
     if not configs and not removed and partitions is None:
         raise UsageError("nothing is to be changed; give -c KEY=VALUE, --remove KEY or -p N")
     if partitions is not None and not dry_run:
@@ -249,14 +256,15 @@ def delete(
         async with target.connect() as client:
             wanted = await topics_asked(client, names, regex=regex, changing=True, none_is_fine=if_exists)
             errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
-            if not dry_run:
-                there = [name for name in wanted if errors[name] is None]
-                if there:
-                    confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
-                    outcomes = await client.admin.delete_topics(
-                        there, timeout_ms=target.settings.timeout_ms, raise_errors=False
-                    )
-                    errors |= {name: outcome.error for name, outcome in outcomes.items()}
+            there = [name for name in wanted if errors[name] is None]
+            for name in there:
+                await preview_deletion(client, name)
+            if there and not dry_run:
+                confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
+                outcomes = await client.admin.delete_topics(
+                    there, timeout_ms=target.settings.timeout_ms, raise_errors=False
+                )
+                errors |= {name: outcome.error for name, outcome in outcomes.items()}
         for name in wanted:
             absent = if_exists and isinstance(errors[name], UnknownTopic)
             done = "not there" if absent else "would be deleted" if dry_run else "deleted"
@@ -296,28 +304,25 @@ def purge(target: Target, names: tuple[str, ...], regex: bool, dry_run: bool, ye
         async with target.connect() as client:
             wanted = await topics_asked(client, names, regex=regex, changing=True)
             errors = await _why_not(client, wanted)
-            there = [name for name in wanted if errors[name] is None]
-            if there and not dry_run:
-                confirm(f"Delete all records of {', '.join(there)}?", yes=yes)
+            ranges: dict[str, dict[TopicPartition, range]] = {}
             for name in wanted:
-                error, deleted = errors[name], 0
-                if error is None:
+                if errors[name] is None:
                     try:
-                        deleted = await _purge(client, name, target.settings.timeout_ms, dry_run=dry_run)
+                        ranges[name] = await offset_ranges(client, name)
+                        show_deletion(name, ranges[name])
                     except FlyqError as failure:
-                        error = failure
-                results.add(name, "would be purged" if dry_run else "purged", error, records=deleted)
+                        errors[name] = failure
+            if ranges and not dry_run:
+                confirm(f"Delete all records of {', '.join(ranges)}?", yes=yes)
+                for name, partitions in ranges.items():
+                    ends = {tp: offsets.stop for tp, offsets in partitions.items()}
+                    try:
+                        await client.admin.delete_records(ends, timeout_ms=target.settings.timeout_ms)
+                    except FlyqError as failure:
+                        errors[name] = failure
+        for name in wanted:
+            deleted = 0 if errors[name] else sum(map(len, ranges[name].values()))
+            results.add(name, "would be purged" if dry_run else "purged", errors[name], records=deleted)
         return results
 
     return run_async(work()).finish(form)
-
-
-async def _purge(client: Client, name: str, timeout_ms: int, *, dry_run: bool) -> int:
-    """Delete what can be read of a topic; returns the number of offsets that went (or would go)."""
-    topic = (await client.admin.describe_topics([name]))[name]
-    tps = [TopicPartition(name, part.partition) for part in topic.partitions]
-    low = await client.admin.list_offsets(dict.fromkeys(tps, "earliest"))
-    high = await client.admin.list_offsets(dict.fromkeys(tps, "latest"))
-    if not dry_run:
-        await client.admin.delete_records({tp: high[tp].offset for tp in tps}, timeout_ms=timeout_ms)
-    return sum(high[tp].offset - low[tp].offset for tp in tps)

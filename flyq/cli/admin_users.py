@@ -13,8 +13,8 @@ from flyq.cli.results import Results
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
 from flyq.cli.secrets import new_password
-from flyq.cli.times import format_time_ms
 from flyq.model.errors import FlyqError, UsageError
+from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client

@@ -14,7 +14,7 @@ import msgspec
 
 from flyq.cli.doctor_facts import Facts
 from flyq.cli.doctor_finding import Finding
-from flyq.cli.times import format_time_ms
+from flyq.model.times import format_time_ms
 
 MOST_OF_A_FILE = 4 * 1024 * 1024
 MOST_IN_ALL = 32 * 1024 * 1024

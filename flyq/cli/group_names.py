@@ -7,7 +7,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-from flyq.cli.input import argument_bytes
 from flyq.cli.options import matching
 from flyq.cli.terminal import escaped
 from flyq.model.errors import FlyqError, UnknownGroup, UnknownMember, UsageError
@@ -24,7 +23,7 @@ def id_text(data: bytes) -> str:
 
 def id_bytes(text: str) -> bytes:
     """The id that was typed: `\\xNN` is a byte, everything else itself."""
-    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), argument_bytes(text))
+    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), text.encode("utf-8", "surrogateescape"))
 
 
 def group_bytes(text: str) -> bytes:

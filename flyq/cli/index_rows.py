@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.output import Column, emit_table, whole
-from flyq.cli.times import format_time_ms
+from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 
 if TYPE_CHECKING:

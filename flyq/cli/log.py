@@ -25,8 +25,9 @@ from flyq.cli.output import JSON, Column, emit, emit_table, note
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.terminal import json_line
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.config_input import normalize_config
 from flyq.model.errors import CorruptLog, UnknownPartition
-from flyq.model.topic_config import canonical_config, parse_topic_config
+from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
 from flyq.storage import offline, offline_verify
 from flyq.storage.data_folder import FOLDER_META, partition_folders
@@ -158,7 +159,7 @@ def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **distance
     """
     configs = {"index.strategy": index_strategy}
     configs |= {name.replace("_", "."): text for name, text in distances.items() if text is not None}
-    config = parse_topic_config(canonical_config(configs))
+    config = parse_topic_config(normalize_config(configs))
     rows = []
     with _locked(path):
         for folder in _folders(path):

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from flyq.cli.output import Column
-from flyq.cli.times import format_time_ms
+from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 from flyq.records.compression import codec_name
 from flyq.records.json_form import json_bytes

@@ -1,6 +1,7 @@
 """Committed offsets in a file, to keep or to move them.
 
     CSV    group,topic,partition,offset,metadata      with this first line; `group` and `metadata` may be left out
+           topic,partition,offset                     without a header, as Kafka exports one group
     JSON   {"format": 1, "groups": [{"group", "offsets": [{"topic", "partition", "offset", "metadata"}]}]}
 
 One group of the JSON's list is a document, too. Ids and metadata are written as `group_names` says.
@@ -16,14 +17,16 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from msgspec import Meta
 
+from flyq.cli.csv_table import read_table, safe_cell, whole_number
 from flyq.cli.group_names import group_bytes, id_bytes, id_text
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_OFFSET_METADATA, MIB
+from flyq.model.text import decode_text
 
 FORMAT = 1
 FIELDS = ("group", "topic", "partition", "offset", "metadata")
 MAX_FILE_BYTES = 64 * MIB
-_NEEDED = {"topic", "partition", "offset"}
+_NEEDED = ("topic", "partition", "offset")
 
 
 class FileOffset(NamedTuple):
@@ -42,7 +45,8 @@ def csv_text(offsets: Iterable[FileOffset]) -> str:
     writer = csv.writer(out, lineterminator="\n")
     writer.writerow(FIELDS)
     for at in offsets:
-        writer.writerow([id_text(at.group or b""), at.topic, at.partition, at.offset, id_text(at.metadata)])
+        cells = (id_text(at.group or b""), id_text(at.topic.encode()), at.partition, at.offset, id_text(at.metadata))
+        writer.writerow([safe_cell(str(cell)) for cell in cells])
     return out.getvalue()
 
 
@@ -83,7 +87,11 @@ class _Document(msgspec.Struct):
 
 def parse_offsets(data: bytes) -> list[FileOffset]:
     """The offsets of a file of either form. Raises `UsageError` naming the place that is wrong."""
-    found = _from_json(data) if data.lstrip()[:1] == b"{" else _from_csv(data)
+    text = decode_text(data, "the CSV or JSON file")
+    if text.lstrip().startswith(("{", "[")):
+        found = _from_json(text)
+    else:
+        found = [_row(row, line) for line, row in read_table(text, FIELDS, _NEEDED)]
     seen: set[tuple[bytes | None, str, int]] = set()
     for at in found:
         if (key := (at.group, at.topic, at.partition)) in seen:
@@ -93,10 +101,10 @@ def parse_offsets(data: bytes) -> list[FileOffset]:
     return found
 
 
-def _from_json(data: bytes) -> list[FileOffset]:
+def _from_json(text: str) -> list[FileOffset]:
     try:
-        document = msgspec.json.decode(data, type=_Document)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        document = msgspec.json.decode(text, type=_Document)
+    except (msgspec.DecodeError, RecursionError) as error:
         raise UsageError(f"the file holds no offsets in JSON: {error}") from None
     if document.format != FORMAT:
         raise UsageError(f"the file has format {document.format}; this FlyQ reads {FORMAT}")
@@ -108,30 +116,21 @@ def _from_json(data: bytes) -> list[FileOffset]:
     return [_checked(group.group, entry) for group in groups for entry in group.offsets]
 
 
-def _from_csv(data: bytes) -> list[FileOffset]:
+def _row(row: dict[str, str], line: int) -> FileOffset:
+    # Topic names have no spaces, so a padded topic shows that the whole row is padded.
+    if row["topic"] != row["topic"].strip():
+        row = {name: cell.strip() for name, cell in row.items()}
+    group = row.get("group", "")
     try:
-        reader = csv.DictReader(io.StringIO(data.decode("utf-8-sig"), newline=""), strict=True)
-        names = set(reader.fieldnames or ())
-        if not names >= _NEEDED or not names <= set(FIELDS):
-            raise UsageError(
-                f"the first line of the file names its columns, as {','.join(FIELDS)}; it has {_line(names)}"
-            )
-        return [_row(row, reader.line_num) for row in reader]
-    except (csv.Error, UnicodeDecodeError) as error:
-        raise UsageError(f"the file holds no offsets as CSV: {error}") from None
-
-
-def _line(names: Iterable[str]) -> str:
-    return ",".join(sorted(names))[:200] or "nothing"
-
-
-def _row(row: dict[str, str | Any], line: int) -> FileOffset:
-    try:
-        if None in row or None in row.values():
-            raise UsageError("it has another number of values than the first line")
-        fields = {key: value for key, value in row.items() if key != "group"}
-        entry = msgspec.convert(fields, _Entry, strict=False)
-        return _checked(row.get("group") or None, entry)
+        if group != group.strip() and tuple(row) == FIELDS:  # older exports did not escape the spaces of an ID
+            raise UsageError(f"the group {group!r} has spaces around it; remove them, or write \\x20 to keep them")
+        fields = {
+            "topic": id_bytes(row["topic"]).decode(errors="replace"),
+            "partition": whole_number(row["partition"], "partition"),
+            "offset": whole_number(row["offset"], "offset"),
+            "metadata": row.get("metadata", ""),
+        }
+        return _checked(group.strip() or None, msgspec.convert(fields, _Entry))
     except (UsageError, msgspec.ValidationError) as error:
         raise UsageError(
             f"line {line} of the file: {error.message if isinstance(error, UsageError) else error}"

@@ -158,6 +158,8 @@ async def carry_out(
 ) -> Results:
     """Ask, unless told not to, and move. Each group is moved only from where it was seen."""
     going = [one for one in plans if one.error is None]
+    for one in going:
+        _show_counts(one)
     if going and not dry_run and not yes:
         _show(going)
         moves = sum(len(one.moves) for one in going)
@@ -203,6 +205,13 @@ def _tell(results: Results, one: GroupPlan, error: FlyqError | None, *, dry_run:
             asked=move.asked,
             lag=move.lag,
         )
+
+
+def _show_counts(one: GroupPlan) -> None:
+    shifts = [move.after - move.before for move in one.moves if move.before is not None]
+    skipped, repeated = sum(max(0, shift) for shift in shifts), sum(max(0, -shift) for shift in shifts)
+    lag = sum(move.lag for move in one.moves)
+    note(f"{id_text(one.group)}: {skipped:,} records to skip, {repeated:,} to read again; the lag becomes {lag:,}")
 
 
 def _show(plans: Sequence[GroupPlan]) -> None:

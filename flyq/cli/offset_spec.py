@@ -6,8 +6,8 @@ import enum
 import re
 from typing import NamedTuple
 
-from flyq.cli.times import parse_time_ms
 from flyq.model.errors import UsageError
+from flyq.model.times import parse_time_ms
 
 
 class From(enum.Enum):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 import sys
@@ -12,7 +13,7 @@ import click
 
 from flyq.cli.exit_codes import FAILED
 from flyq.cli.output import FORMATS, TABLE, note
-from flyq.model.errors import UsageError
+from flyq.model.errors import ConfigError, UsageError
 
 config_file_option = click.option(
     "--config",
@@ -65,12 +66,30 @@ def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
     found: dict[str, str] = {}
     for pair in pairs:
         key, separator, value = pair.partition("=")
+        key = key.strip()
         if not separator or not key:
             raise UsageError(f"-c takes key=value, not {pair!r}")
         if key in found:
             raise UsageError(f"-c {key} is given twice")
         found[key] = value
     return found
+
+
+def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
+    """`-c key=value` options, rewritten so that older brokers read them correctly. Raises `UsageError`."""
+    from flyq.model.config_input import rewrite_value
+    from flyq.model.units import check_unambiguous
+
+    configs = parse_configs(pairs)
+    for key, text in configs.items():
+        try:
+            if key.endswith((".ms", ".bytes")):
+                check_unambiguous(text, duration=key.endswith(".ms"))
+        except ConfigError as error:
+            raise UsageError(f"{key}: {error.message}") from None
+        with contextlib.suppress(ConfigError):  # the broker reports invalid values, for each topic
+            configs[key] = rewrite_value(key, text)
+    return configs
 
 
 def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
@@ -83,6 +102,8 @@ def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
         if match is None:
             raise UsageError(f"{what} takes numbers such as 0,2,5 or 0-3, not {text!r}")
         first, last = int(match[1]), int(match[2] or match[1])
+        if last < first:
+            raise UsageError(f"{what} {part} is an empty range; write {last}-{first}")
         if last - first >= 100_000:
             raise UsageError(f"{what} {part} names too many")
         found.update(dict.fromkeys(range(first, last + 1)))

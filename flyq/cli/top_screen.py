@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.cli.durations import short_seconds
 from flyq.cli.output import Column, emit_table, make_table, number_list, shown
-from flyq.cli.times import format_time_ms
+from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:
     from rich.console import Group

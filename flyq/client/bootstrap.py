@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from flyq.model.addresses import parse_address
 from flyq.model.errors import UsageError
 
 DEFAULT_PORT = 7171
@@ -33,20 +34,5 @@ def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[Address, ...]:
 
 
 def _parse(text: str) -> Address:
-    host, port_text = text, ""
-    if text.startswith("["):
-        host, closed, rest = text[1:].partition("]")
-        if not closed or (rest and not rest.startswith(":")):
-            raise UsageError(f"{text!r} is not an address; write [::1]:7171")
-        port_text = rest[1:]
-    elif text.count(":") == 1:
-        host, port_text = text.split(":")
-    elif ":" in text:
-        raise UsageError(f"{text!r} is not an address; an IPv6 address stands in brackets: [::1]:7171")
-    if not host or "/" in host or " " in host:
-        raise UsageError(f"{text!r} is not an address; write host:port, without a scheme or path")
-    if not port_text:
-        return Address(host, DEFAULT_PORT)
-    if not (port_text.isascii() and port_text.isdigit() and 0 < int(port_text) < 65536):
-        raise UsageError(f"{text!r} has no port from 1 to 65535")
-    return Address(host, int(port_text))
+    host, port = parse_address(text)
+    return Address(host, port or DEFAULT_PORT)

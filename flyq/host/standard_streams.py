@@ -1,7 +1,8 @@
-"""Standard input, output and error of a process that was started without some of them."""
+"""Standard input, output and error of a process whose streams are closed or not in UTF-8."""
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 
@@ -17,3 +18,13 @@ def occupy_standard_streams() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open to the end
+
+
+def configure_output_encoding() -> None:
+    """Make any text printable: files and pipes get UTF-8, and a terminal gets escapes for what its encoding lacks."""
+    stream = sys.stdout
+    if isinstance(stream, io.TextIOWrapper):
+        if stream.isatty():
+            stream.reconfigure(errors="backslashreplace")
+        else:
+            stream.reconfigure(encoding="utf-8", errors="surrogateescape")

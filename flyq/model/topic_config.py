@@ -2,6 +2,9 @@
 
 Values travel and are stored as strings in canonical form (`604800000`, not `7d`), so that brokers of different
 versions agree; `TopicConfig` is the parsed view that the engine uses.
+
+These parsers run in the replicated state machine, also on commands logged by older versions, so what they accept and
+return must not change. User input goes through `config_input` first.
 """
 
 from __future__ import annotations
@@ -25,12 +28,14 @@ from flyq.model.limits import (
     MIN_SEGMENT_BYTES,
 )
 from flyq.model.nearest import did_you_mean
-from flyq.model.units import parse_duration_ms, parse_size
+from flyq.model.units import parse_stored_duration_ms, parse_stored_size
 
 FOREVER = -1
 """Value of a retention limit that is switched off."""
 
 DAY_MS = 86_400_000
+MAX_DURATION_MS = 10**15
+MAX_FLUSH_MESSAGES = 10**12
 
 
 class TopicConfig(msgspec.Struct, frozen=True):
@@ -80,7 +85,7 @@ class TopicConfig(msgspec.Struct, frozen=True):
 
 
 class ConfigKey(NamedTuple):
-    """One key: how to read a user's text, and what it means."""
+    """One key: how to parse its value, and what it means."""
 
     parse: Callable[[str], int | float | str]
     meaning: str
@@ -97,11 +102,11 @@ def _int(low: int, high: int, parse: Callable[[str], int] = int) -> Callable[[st
 
 
 def _size(low: int, high: int) -> Callable[[str], int]:
-    return _int(low, high, parse_size)
+    return _int(low, high, parse_stored_size)
 
 
-def _duration(low: int, high: int = 10**15) -> Callable[[str], int]:
-    return _int(low, high, parse_duration_ms)
+def _duration(low: int, high: int = MAX_DURATION_MS) -> Callable[[str], int]:
+    return _int(low, high, parse_stored_duration_ms)
 
 
 def _limit(parse: Callable[[str], int]) -> Callable[[str], int]:
@@ -179,8 +184,8 @@ def _by_partition(text: str) -> str:
 TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "segment.bytes": ConfigKey(_size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES), "a segment is closed at this size"),
     "segment.ms": ConfigKey(_duration(1), "a segment is closed when its first record is this old"),
-    "retention.bytes": ConfigKey(_limit(parse_size), "oldest segments are deleted beyond this size; -1 = never"),
-    "retention.ms": ConfigKey(_limit(parse_duration_ms), "segments older than this are deleted; -1 = never"),
+    "retention.bytes": ConfigKey(_limit(parse_stored_size), "oldest segments are deleted beyond this size; -1 = never"),
+    "retention.ms": ConfigKey(_limit(parse_stored_duration_ms), "segments older than this are deleted; -1 = never"),
     "retention.strategy": ConfigKey(_name, "which segments retention deletes"),
     "cleanup.policy": ConfigKey(
         _cleanup_policy, "delete = retention; compact = the latest record of each key stays; or compact,delete"
@@ -189,7 +194,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "min.cleanable.dirty.ratio": ConfigKey(_ratio, "compacted once that part of the log is new since the last time"),
     "min.compaction.lag.ms": ConfigKey(_duration(0), "records stay untouched by compaction that long"),
     "max.compaction.lag.ms": ConfigKey(
-        _limit(parse_duration_ms), "compacted when a record has waited that long, whatever the ratio; -1 = never"
+        _limit(parse_stored_duration_ms), "compacted when a record has waited that long, whatever the ratio; -1 = never"
     ),
     "delete.retention.ms": ConfigKey(_duration(0), "compaction keeps a tombstone that long after its first pass"),
     "file.delete.delay.ms": ConfigKey(_duration(0), "deleted segment files stay on disk this long"),
@@ -205,7 +210,9 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     ),
     "flush.policy": ConfigKey(_choice("group", "interval", "os"), "when written data is forced to disk"),
     "flush.ms": ConfigKey(_duration(1), "longest time without a flush under flush.policy=interval"),
-    "flush.messages": ConfigKey(_int(1, 10**12), "most records without a flush under flush.policy=interval"),
+    "flush.messages": ConfigKey(
+        _int(1, MAX_FLUSH_MESSAGES), "most records without a flush under flush.policy=interval"
+    ),
     "flush.max.unflushed.bytes": ConfigKey(
         _size(MIB, 64 * GIB),
         "producers wait when more than this is written but not on disk (group, interval)",
@@ -224,7 +231,7 @@ def field_name(key: str) -> str:
 
 
 def canonical_config(configs: Mapping[str, str]) -> dict[str, str]:
-    """Check and normalise what a user wrote. Raises `InvalidConfig` naming the key and the nearest known one."""
+    """Validate the values of a command. Raises `InvalidConfig` naming the key and the nearest known one."""
     result: dict[str, str] = {}
     for key, text in configs.items():
         known = TOPIC_CONFIG_KEYS.get(key)

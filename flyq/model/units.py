@@ -1,4 +1,8 @@
-"""Durations and sizes as people write them: `7d`, `1.5h`, `250ms`; `1GiB`, `512k`, `4096`."""
+"""Durations and sizes: `7d`, `1h30m`, `PT1H`; `1GiB`, `512Mi`, `4096`.
+
+`parse_duration_ms` and `parse_size` read user input. The `parse_stored_` functions read replicated metadata: what they
+accept and return must never change, or the same log would replay to different states.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,8 @@ import re
 
 from flyq.model.errors import ConfigError
 
-_NUMBER = re.compile(r"\s{0,9}([+-]?[0-9]{1,24}(?:\.[0-9]{1,24})?)\s{0,9}([A-Za-z]{0,9})\s{0,9}\Z")
-_DURATION_MS = {
+_STORED_AMOUNT = re.compile(r"\s{0,9}([+-]?[0-9]{1,24}(?:\.[0-9]{1,24})?)\s{0,9}([A-Za-z]{0,9})\s{0,9}\Z")
+_STORED_DURATION_MS = {
     "ms": 1,
     "s": 1000,
     "m": 60_000,
@@ -16,7 +20,7 @@ _DURATION_MS = {
     "d": 86_400_000,
     "w": 604_800_000,
 }
-_SIZE = {
+_STORED_SIZE = {
     "": 1, "b": 1,
     "k": 1024, "kib": 1024, "kb": 1000,
     "m": 1024**2, "mib": 1024**2, "mb": 1000**2,
@@ -24,25 +28,116 @@ _SIZE = {
     "t": 1024**4, "tib": 1024**4, "tb": 1000**4,
 }  # fmt: skip
 
+_DURATION_MS = _STORED_DURATION_MS | {
+    word + plural: _STORED_DURATION_MS[unit]
+    for word, unit in (
+        ("msec", "ms"), ("milli", "ms"), ("millisecond", "ms"), ("sec", "s"), ("second", "s"), ("min", "m"),
+        ("minute", "m"), ("hr", "h"), ("hour", "h"), ("day", "d"), ("week", "w"),
+    )
+    for plural in ("", "s")
+}  # fmt: skip
+_SIZE = _STORED_SIZE | {"byte": 1, "bytes": 1, "ki": 1024, "mi": 1024**2, "gi": 1024**3, "ti": 1024**4}
+_DURATION_EXAMPLES = "7d, 1.5h, 30s, 250ms"
+_SIZE_EXAMPLES = "1GiB, 512KiB, 4096"
+_MAX_LENGTH = 100
+
+_AMOUNT = r"([0-9]{1,24}(?:\.[0-9]{1,24})?)"
+_TERM = re.compile(rf"{_AMOUNT}\s*([a-z]+)\s*")
+_ISO_DURATION = re.compile(rf"p(?:{_AMOUNT}w)?(?:{_AMOUNT}d)?(?:t(?:{_AMOUNT}h)?(?:{_AMOUNT}m)?(?:{_AMOUNT}s)?)?")
+_MONTHS_OR_YEARS = re.compile(r"[0-9]\s*(y|yrs?|years?|mos?|months?)\b|\Ap[0-9.]+[ym]")
+
 
 def parse_duration_ms(text: str | int, *, default_unit: str = "ms") -> int:
-    """Milliseconds of `text`. A bare number is in `default_unit`. Raises `ConfigError`."""
-    return _parse(str(text), _DURATION_MS, default_unit, "duration", "7d, 1.5h, 30s, 250ms")
+    """Parse a duration such as `90m`, `1h30m`, `7 days` or `PT1H`.
+
+    Args:
+        text: What the user wrote.
+        default_unit: The unit of a bare number.
+
+    Returns:
+        Milliseconds, negative if the text has a minus sign.
+
+    Raises:
+        ConfigError: The text is not a duration, or is ambiguous.
+    """
+    text = str(text)
+    check_unambiguous(text, duration=True)
+    total = _sum_terms(text, _DURATION_MS, default_unit, iso=True)
+    if total is None:
+        cause = " (months and years vary in length: use days)" if _MONTHS_OR_YEARS.search(_clean(text)) else ""
+        raise ConfigError(_invalid(text, "duration", _DURATION_EXAMPLES) + cause)
+    return total
 
 
 def parse_size(text: str | int) -> int:
-    """Bytes of `text`; `k`, `m`, `g` alone are binary. Raises `ConfigError`."""
-    return _parse(str(text), _SIZE, "", "size", "1GiB, 512KiB, 4096")
+    """Parse a size in bytes. `k`, `Ki` and `KiB` are binary, `kB` is decimal. Raises `ConfigError`."""
+    text = str(text)
+    check_unambiguous(text, duration=False)
+    total = _sum_terms(text, _SIZE, "b", iso=False)
+    if total is None:
+        raise ConfigError(_invalid(text, "size", _SIZE_EXAMPLES))
+    return total
 
 
-def _parse(text: str, units: dict[str, int], default_unit: str, what: str, examples: str) -> int:
-    match = _NUMBER.match(text)
+def check_unambiguous(text: str, *, duration: bool) -> None:
+    """Raise `ConfigError` for a duration or size that has two plausible readings."""
+    text = text.strip()[:_MAX_LENGTH]
+    if duration and (match := re.match(rf"[+-]?{_AMOUNT}\s*M(?![A-Za-z])", text)):
+        raise ConfigError(
+            f"{text!r} is ambiguous: M can mean minutes or months; write {match[1]}min, or days such as 180d"
+        )
+    if re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}\s*(ms|b|bytes)?", text.lower()):
+        raise ConfigError(f"{text!r} is ambiguous: the dot can separate thousands or decimals; write a whole number")
+
+
+def _clean(text: str) -> str:
+    return re.sub(r"(?<=[0-9])_(?=[0-9])", "", text.strip().lower()) if len(text) <= _MAX_LENGTH else ""
+
+
+def _sum_terms(text: str, units: dict[str, int], default_unit: str, *, iso: bool) -> int | None:
+    """Add up amounts whose units are in descending order; None if the text is anything else."""
+    text = _clean(text)
+    sign = -1 if text.startswith("-") else 1
+    text = re.sub(r"\A[+-]", "", text)
+    if re.fullmatch(_AMOUNT, text):
+        terms = [(text, default_unit)]
+    elif iso and (match := _ISO_DURATION.fullmatch(text)):
+        terms = [(amount, unit) for amount, unit in zip(match.groups(), "wdhms", strict=True) if amount]
+    else:
+        terms = [] if _TERM.sub("", text) else _TERM.findall(text)
+    factors = [units.get(unit, 0) for _, unit in terms]
+    if not terms or 0 in factors or factors != sorted(set(factors), reverse=True):
+        return None
+    return sign * sum(_scale(amount, units[unit]) for amount, unit in terms)
+
+
+def _invalid(text: str, what: str, examples: str) -> str:
+    text = text[:_MAX_LENGTH]
+    separated = re.search(r"[0-9][,'\s][0-9]|\.[0-9]+\.", text)
+    cause = " (use a decimal point and no thousands separators)" if separated else ""
+    return f"{text!r} is not a {what}; write for example {examples}{cause}"
+
+
+def _scale(amount: str, factor: int) -> int:
+    return round(float(amount) * factor) if "." in amount else int(amount) * factor
+
+
+def parse_stored_duration_ms(text: str) -> int:
+    """Parse a duration in replicated metadata, where `6M` is six minutes. Raises `ConfigError`."""
+    return _parse_stored(text, _STORED_DURATION_MS, "ms", "duration", _DURATION_EXAMPLES)
+
+
+def parse_stored_size(text: str) -> int:
+    """Parse a size in replicated metadata. Raises `ConfigError`."""
+    return _parse_stored(text, _STORED_SIZE, "", "size", _SIZE_EXAMPLES)
+
+
+def _parse_stored(text: str, units: dict[str, int], default_unit: str, what: str, examples: str) -> int:
+    match = _STORED_AMOUNT.match(text)
     unit = match[2].lower() or default_unit if match else None
     if match is None or unit not in units:
         raise ConfigError(f"{text!r} is not a {what}; write for example {examples}")
-    if "." not in match[1]:
-        return int(match[1]) * units[unit]
-    return round(float(match[1]) * units[unit])
+    return _scale(match[1], units[unit])
 
 
 def format_size(size: float) -> str:

@@ -21,7 +21,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import ConfigError, FlyqError, InvalidConfig, RejectedByValidator
 from flyq.model.nearest import did_you_mean
 from flyq.model.registry import entry_points
-from flyq.model.units import parse_size
+from flyq.model.units import parse_stored_size
 from flyq.records.header import BatchHeader
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
@@ -102,7 +102,7 @@ def require_header(name: str) -> Validator:
 def limit_records(size: str) -> Validator:
     """`record-size:SIZE`: key, value and headers of a record have no more bytes than that together."""
     try:
-        most = parse_size(size)
+        most = parse_stored_size(size)
     except ConfigError as error:
         raise InvalidConfig(f"record-size needs a size, like record-size:64KiB: {error.message}") from None
     rule = f"record-size:{size}"

@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.cli.offset_spec import From, OffsetSpec, parse_offset_spec, start_offset
-from flyq.cli.times import format_time_ms, parse_time_ms
 from flyq.model.errors import UsageError
+from flyq.model.times import format_time_ms, parse_time_ms
 
 NOW = 1_714_564_800_000  # 2024-05-01T12:00:00Z
 HOUR = 3_600_000

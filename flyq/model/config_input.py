@@ -1,0 +1,74 @@
+"""Topic configuration as users write it, converted to canonical values before a command is proposed.
+
+New spellings and new refusals belong here. The parsers of `topic_config` run in the replicated state machine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+
+from flyq.model.errors import ConfigError, InvalidConfig
+from flyq.model.limits import MAX_CONFIG_VALUE
+from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS, canonical_config
+from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
+
+_LIMITS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
+_JAVA_LONG_MAX = str(2**63 - 1)  # how Kafka writes "never"
+_UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", _JAVA_LONG_MAX)
+_LISTS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
+_CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records")
+_KAFKA_ONLY = {
+    "compression.type": "the producer sets compression (compression= or flyq produce -z)",
+    "message.timestamp.type": "records always keep the producer's timestamp",
+    "unclean.leader.election.enable": "use flyq admin partitions recover to elect a replica that is not in sync",
+}
+
+
+def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
+    """Convert user input to canonical values, which brokers of every version read alike.
+
+    Raises:
+        InvalidConfig: A key is unknown, or a value is invalid or ambiguous.
+    """
+    rewritten = {}
+    for key, text in configs.items():
+        if key in _KAFKA_ONLY:
+            raise InvalidConfig(f"there is no topic configuration {key!r}; {_KAFKA_ONLY[key]}")
+        try:
+            rewritten[key] = rewrite_value(key, text)
+        except ConfigError as error:
+            raise InvalidConfig(f"{key}={text[:100]}: {error.message}") from None
+    return canonical_config(rewritten)
+
+
+def rewrite_value(key: str, text: str) -> str:
+    """Rewrite a value in the syntax of `topic_config`, which validates it. Raises `ConfigError`."""
+    if key not in TOPIC_CONFIG_KEYS or len(text) > MAX_CONFIG_VALUE:
+        return text
+    text = text.strip()
+    if key in _LIMITS and text.lower() in _UNLIMITED:
+        return str(FOREVER)
+    if text == _JAVA_LONG_MAX and key == "flush.messages":
+        return str(MAX_FLUSH_MESSAGES)
+    if text == _JAVA_LONG_MAX and key.endswith(".ms"):
+        return str(MAX_DURATION_MS)
+    if key.endswith((".ms", ".bytes")):
+        return str(parse_duration_ms(text) if key.endswith(".ms") else parse_size(text))
+    if key in _LISTS and text.startswith("[") and text.endswith("]"):
+        text = ",".join(item.strip().strip("'\"") for item in text[1:-1].split(","))
+    if key == "validators":
+        return ",".join(map(_rewrite_validator, text.split(",")))
+    return text.lower() if key in _CASE_INSENSITIVE else text
+
+
+def _rewrite_validator(rule: str) -> str:
+    """The argument of `record-size` is stored as text, so it must be in the stored syntax too."""
+    name, _, size = rule.strip().partition(":")
+    if name == "record-size":
+        try:
+            parse_stored_size(size)
+        except ConfigError:
+            with contextlib.suppress(ConfigError):  # the broker's validator check reports it
+                return f"{name}:{parse_size(size)}"
+    return rule
