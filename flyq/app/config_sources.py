@@ -47,7 +47,7 @@ def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, obje
                 f"configuration file {path}: {section!r} stands outside a section; write for example [listen] above it"
             )
         for key, value in content.items():
-            if isinstance(value, dict) and value:
+            if section == "log" and isinstance(value, dict) and value:
                 dotted = f"{key}.{next(iter(value))}"
                 raise ConfigError(
                     f"configuration file {path}: {dotted!r} in [{section}]: write keys with underscores, not dots"

@@ -18,7 +18,7 @@ from flyq.cli.options import (
     yes_option,
 )
 from flyq.cli.output import JSON, Column, emit, emit_json, emit_table, number_list
-from flyq.cli.previews import offset_ranges, preview_deletion, show_deletion, show_retention
+from flyq.cli.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention
 from flyq.cli.results import Results
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
@@ -257,8 +257,7 @@ def delete(
             wanted = await topics_asked(client, names, regex=regex, changing=True, none_is_fine=if_exists)
             errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
             there = [name for name in wanted if errors[name] is None]
-            for name in there:
-                await preview_deletion(client, name)
+            await preview_topic_deletions(client, there)
             if there and not dry_run:
                 confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
                 outcomes = await client.admin.delete_topics(

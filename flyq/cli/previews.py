@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from flyq.cli.durations import short_seconds
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
 
 _COUNT_TIMEOUT_SECONDS = 3
+_CONCURRENT_TOPICS = 32
 
 
 def describe_time(at_ms: int) -> str:
@@ -48,13 +49,24 @@ async def preview_deletion(client: Client, topic: str, before: Mapping[TopicPart
         show_deletion(topic, ranges, before)
 
 
+async def preview_topic_deletions(client: Client, topics: Sequence[str]) -> None:
+    """Preview topics concurrently, so that the timeouts of offline topics do not add up."""
+    for at in range(0, len(topics), _CONCURRENT_TOPICS):
+        await asyncio.gather(*(preview_deletion(client, topic) for topic in topics[at : at + _CONCURRENT_TOPICS]))
+
+
 def show_deletion(
     topic: str, ranges: Mapping[TopicPartition, range], before: Mapping[TopicPartition, int] | None = None
 ) -> None:
     """Print how many offsets of `ranges` precede `before`; all of them by default."""
     count = total = sum(map(len, ranges.values()))
     if before is not None:
-        count = sum(len(range(offsets.start, min(offsets.stop, before[tp]))) for tp, offsets in ranges.items())
+        count = 0
+        for tp, offsets in ranges.items():
+            if before[tp] > offsets.stop:
+                note(f"flyq: warning: {tp}: offset {before[tp]} is past the end ({offsets.stop}) and will be refused")
+            else:
+                count += max(0, before[tp] - offsets.start)
     note(f"{topic}: {count:,} of {total:,} records to delete in {len(ranges)} partition(s)")
 
 

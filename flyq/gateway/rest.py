@@ -42,7 +42,7 @@ class Rest:
             RestCluster(self._asking, wall_ms),
             RestGroups(self._asking, wall_ms),
             RestLookup(self._asking),
-            RestRecords(self._asking),
+            RestRecords(self._asking, wall_ms),
         )
 
     def routes(self) -> list[web.RouteDef]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from aiohttp import web
@@ -15,8 +16,9 @@ from flyq.gateway.answers import json_answer
 from flyq.gateway.asking import Asking, number, partition_of
 from flyq.gateway.browsing import Filter, Page, Wanted, take, take_before
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import InvalidRequest, error_from_code
+from flyq.model.errors import InvalidRequest, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
+from flyq.model.times import parse_time_ms
 from flyq.protocol import apis
 from flyq.protocol import messages as m
 
@@ -45,8 +47,9 @@ class _Place(NamedTuple):
 class RestRecords:
     """The handler is `records`."""
 
-    def __init__(self, ask: Asking) -> None:
+    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
         self._ask = ask
+        self._wall_ms = wall_ms
         self._gate = asyncio.Semaphore(_AT_ONCE)
 
     def routes(self) -> list[web.RouteDef]:
@@ -124,7 +127,7 @@ class RestRecords:
         chosen = [*cursor] or _partitions(request.query.get("partition", ""), name, len(topic.partitions))
         questions = [m.AT_EARLIEST, m.AT_LATEST]
         if start.startswith("@"):
-            questions.append(number(start[1:], "from=@", 0, _TIME))
+            questions.append(_time(start[1:], self._wall_ms()))
         message = m.ListOffsetsRequest([m.OffsetQuery(topic.topic_id, p, at) for p in chosen for at in questions])
         offsets, _ = await self._ask(request, apis.LIST_OFFSETS, message, m.ListOffsetsResponse)
         for result in offsets.partitions:
@@ -138,13 +141,23 @@ class RestRecords:
         return places
 
 
+def _time(text: str, now_ms: int) -> int:
+    """A number is always milliseconds here, because programs pass record timestamps of any size."""
+    if text.isdigit():
+        return number(text, "from=@", 0, _TIME)
+    try:
+        return parse_time_ms(text, now_ms)
+    except UsageError as error:
+        raise InvalidRequest(f"from=@: {error.message}") from None
+
+
 def _offset(text: str, low: int, high: int, by_time: list[int]) -> int:
     if by_time:
         return high if by_time[0] < 0 else by_time[0]
     if text in ("start", "end"):
         return low if text == "start" else high
     if not text.isdigit():
-        raise InvalidRequest("`from` is start, end, an offset, or @ and a time in ms since 1970")
+        raise InvalidRequest("`from` is start, end, an offset, or @ and a time")
     return number(text, "from", 0, 2**63 - 1)
 
 

@@ -6,7 +6,7 @@ import re
 
 from flyq.model.errors import UsageError
 
-_PLAINTEXT_SCHEMES = ("plaintext", "sasl_plaintext", "tcp", "http", "flyq")
+_PLAINTEXT_SCHEMES = ("plaintext", "sasl_plaintext", "tcp", "flyq")
 _HOST = re.compile(r"[^\s/\\,;\"'?#=\[\]]{1,255}")
 
 

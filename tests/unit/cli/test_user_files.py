@@ -1,0 +1,94 @@
+"""Offset, configuration and password files as editors and spreadsheets save them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from flyq.app.config import load_settings
+from flyq.app.config_sources import parse_toml
+from flyq.cli.offset_files import FileOffset, csv_text, parse_offsets
+from flyq.cli.secrets import new_password
+from flyq.model.errors import ConfigError, UsageError
+
+ENCODINGS = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+
+
+@ENCODINGS
+@pytest.mark.parametrize(
+    "text",
+    [
+        "GROUP,TOPIC,PARTITION,OFFSET\r\ng,t,0,5\r\n",
+        'sep=;\n"group";"topic";"partition";"offset"\n"g";"t";0;5,0\n',
+        "Offsets\n\ngroup\ttopic\tpartition\toffset\t\n\t\t\t\t\n# note\ng\tt\t0\t5\t\n",
+        "group, topic, partition, offset\n g ,t, 0, 5\n",
+        '{"format":1,"group":"g","offsets":[{"topic":"t","partition":0,"offset":5}]}',
+    ],
+)
+def test_offset_file_forms(text: str, encoding: str) -> None:
+    assert parse_offsets(text.encode(encoding)) == [FileOffset(b"g", "t", 0, 5)]
+
+
+def test_a_kafka_export_has_no_header() -> None:
+    assert parse_offsets(b"t,0,5\nt,1,6\n") == [FileOffset(None, "t", 0, 5), FileOffset(None, "t", 1, 6)]
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (b"topic,partition,offset\nt,0,5.000", "digits only"),
+        (b"topic,partition,offset\nt,0,1.23457E+11", "digits only"),
+        (b"topic,partition,offset,offset\nt,0,5,6", "repeated"),
+        (b"t,0\nt,1,5", "first line"),
+        (b"g,t,0,5\ngroup,topic,partition,offset\ng,t,1,5", "first line"),
+        (b"group,topic,partition,offset,metadata\n g,t,0,5,", "spaces around it"),
+    ],
+)
+def test_ambiguous_offset_files_are_refused(data: bytes, cause: str) -> None:
+    with pytest.raises(UsageError, match=cause):
+        parse_offsets(data)
+
+
+@pytest.mark.parametrize("cell", [b"=2+2", b"+1", b"-1", b"@a", b"\t=1", b" =1 ", b"a;=1", b"#a"])
+def test_exported_cells_are_not_formulas_and_import_unchanged(cell: bytes) -> None:
+    offsets = [FileOffset(cell, "-t", 0, 5, cell)]
+    text = csv_text(offsets)
+    assert not re.search(r"[\n,;]\s*[-=+@]", text)
+    assert parse_offsets(text.encode()) == offsets
+
+
+@ENCODINGS
+def test_password_file(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "password").write_bytes("pässword \r\nrest".encode(encoding))
+    assert new_password(str(tmp_path / "password")) == "pässword "
+
+
+@ENCODINGS
+def test_configuration_forms(encoding: str) -> None:
+    text = """
+        telemetry.log_level = "INFO"
+        listen.advertise = "PLAINTEXT://a:1"
+        client.bootstrap_servers = ["a:1", "b:2"]
+        log.cleanup_policy = ["delete", "compact"]
+    """
+    given = dict(parse_toml(text.encode(encoding), "f"))
+    values = load_settings(None, {"FLYQ_CLIENT__TOKEN": "x\n"}, given).values
+    assert [values[key] for key in (*given, "client.token")] == ["info", "a:1", "a:1,b:2", "compact,delete", "x"]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        pytest.param("listen.port = " + "9" * 5000, "too many digits", id="decimal"),
+        pytest.param("listen.port = 0x" + "f" * 5000, "too many digits", id="hexadecimal"),
+        ('listen.host = "localhost:7171"', "without a port"),
+        ('listen.advertise = "SSL://a:1"', "scheme"),
+        ('log.retention_ms = "6M"', "ambiguous"),
+        ("[log]\nretention.ms = 5", "underscores"),
+    ],
+)
+def test_invalid_configuration_names_the_cause(text: str, cause: str) -> None:
+    with pytest.raises(ConfigError, match=cause):
+        load_settings(None, {}, dict(parse_toml(text.encode(), "f")))
