@@ -1,4 +1,4 @@
-"""Topic configuration as users write it, converted to canonical values before a command is proposed.
+"""Topic and group configuration as users write it, converted to canonical values before a command is proposed.
 
 New spellings and new refusals belong here. The parsers of `topic_config` run in the replicated state machine.
 """
@@ -40,6 +40,17 @@ def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
         except ConfigError as error:
             raise InvalidConfig(f"{key}={text[:100]}: {error.message}") from None
     return canonical_config(rewritten)
+
+
+def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:
+    """Convert the durations of a group's configuration to milliseconds. Raises `InvalidConfig`."""
+    normalized = {}
+    for key, text in configs.items():
+        try:
+            normalized[key] = str(parse_duration_ms(text)) if key.endswith(".ms") else text
+        except ConfigError as error:
+            raise InvalidConfig(f"{key[:100]}: {error.message}") from None
+    return normalized
 
 
 def rewrite_value(key: str, text: str) -> str:

@@ -16,6 +16,7 @@ from flyq.metadata.commands import Command
 from flyq.metadata.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.group_configs import ASSIGNOR
 from flyq.metadata.group_image import GroupsImage, GroupState, OffsetsPartition
+from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.names import group_text
 from flyq.model.security import ResourceKind, resource_name
@@ -190,7 +191,10 @@ class AlterGroupHandler:
             ASSIGNORS.get(message.set_configs[ASSIGNOR])
         partition = (await self._door.groups()).partition_of(message.group)
         command = SetGroup(
-            partition.leader_epoch, message.group, dict(message.set_configs), list(message.remove_configs)
+            partition.leader_epoch,
+            message.group,
+            normalize_group_config(message.set_configs),
+            list(message.remove_configs),
         )
         await _do(self._proposer, command, asyncio.get_running_loop().time() + message.timeout_ms / 1000, False)
         return Reply(GroupResult(group=message.group))

@@ -85,6 +85,15 @@ def test_the_broker_normalizes_configuration(address: str, topic: str) -> None:
             client.admin.alter_configs(topic, {"compression.type": "producer"})
 
 
+def test_group_configuration_accepts_durations(flyq: Flyq, address: str, topic: str) -> None:
+    assert flyq("admin", "groups", "reset-offsets", topic, topic, "--to-latest", "-y").code == 0
+    with sync.connect(address) as client:
+        client.admin.alter_group(topic, {"session.timeout.ms": "30s"})
+    [group] = json.loads(flyq("admin", "groups", "describe", topic, "--format", "json").out)["groups"]
+    assert group["configs"]["session.timeout.ms"] == "30000"
+    assert flyq("admin", "groups", "delete", topic, "-y").code == 0
+
+
 def test_rest_accepts_dates_and_durations(flyq: Flyq, address: str, topic: str) -> None:
     flyq("produce", topic, "a")
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -23,7 +23,9 @@ def test_bytes_go_there_and_back(flyq: Flyq, topic: str) -> None:
         b"no newline",
     ]
     done = flyq("produce", topic, "-p", 1, stdin=b"\n".join(lines))
-    assert done == (0, b"", "")
+    assert (done.code, done.out) == (0, b"")
+    [warning] = done.err.splitlines()
+    assert "CRLF" in warning
     found = flyq("consume", topic, "-p", 1, "-o", "start", "-e")
     assert (found.code, found.err) == (0, "")
     assert found.out == b"\n".join(lines) + b"\n"
