@@ -9,10 +9,12 @@ import logging
 from functools import partial
 from types import TracebackType
 
+import msgspec
+
 from flyq.app.client_port import ClientPortTls
 from flyq.app.config import BrokerConfig
 from flyq.app.config_values import is_loopback
-from flyq.app.peers import PeerSetup, join, peer_setup
+from flyq.app.peers import PeerCertificateCheck, PeerSetup, join, peer_setup
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
@@ -47,6 +49,7 @@ class Broker:
         self._advertised = parse_advertised(config.listen.advertise, config.listen.port)
         self._core: BrokerCore | None = None
         self._gateway: Gateway | None = None
+        self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
         self._tls: ClientPortTls | None = None
         self._watching: asyncio.Task[None] | None = None
 
@@ -81,8 +84,10 @@ class Broker:
         config = self._config
         reuse_freed_memory()
         setup = await asyncio.to_thread(peer_setup, config, self._fs, self._clock)
+        if problem := await asyncio.to_thread(self._peer_check.problem):
+            _log.error("%s", problem)
         if config.listen.certificate:
-            self._tls = await asyncio.to_thread(ClientPortTls, config.listen, self._fs, self._clock)
+            self._tls = await asyncio.to_thread(ClientPortTls, config.listen, self._fs, self._clock, self._peer_check)
             self._watching = asyncio.create_task(self._tls.watch(), name="flyq-certificate")
         cluster = None if setup is None else join(config, setup)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
@@ -158,7 +163,7 @@ class Broker:
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
             replication=Limits(catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second),
-            certificates=partial(_certificates, setup, self._tls),
+            certificates=partial(_certificates, setup, self._peer_check, self._tls),
             encrypted=setup is not None and setup.tls is not None,
             reachable=not is_loopback(config.listen.host),
             exposed=self._tls is None and not is_loopback(config.listen.host),
@@ -194,8 +199,14 @@ class Broker:
         return "127.0.0.1" if host in _ANY_ADDRESS else host
 
 
-def _certificates(setup: PeerSetup | None, tls: ClientPortTls | None) -> tuple[CertificateInfo, ...]:
-    return (*(setup.certificates if setup is not None else ()), *((tls.certificate,) if tls is not None else ()))
+def _certificates(
+    setup: PeerSetup | None, peer: PeerCertificateCheck, tls: ClientPortTls | None
+) -> list[CertificateInfo]:
+    found = [
+        msgspec.structs.replace(info, problem=peer.problem()) if info.use == "peer" else info
+        for info in (setup.certificates if setup is not None else ())
+    ]
+    return found if tls is None else [*found, tls.describe()]
 
 
 def parse_advertised(text: str, port: int) -> tuple[str, int] | None:

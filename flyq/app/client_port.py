@@ -9,12 +9,15 @@ from __future__ import annotations
 import asyncio
 import datetime
 import logging
+import threading
+
+import msgspec
 
 from flyq.app.config import ListenSection
+from flyq.app.peers import PeerCertificateCheck, read_tls_files
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ConfigError
-from flyq.model.limits import MIB
 from flyq.protocol.broker_messages import CertificateInfo
 from flyq.security.port_tls import PortFiles, PortTls, load_port_tls
 
@@ -27,33 +30,42 @@ LOOK_SECONDS = 5.0
 class ClientPortTls:
     """`current` is for new connections. Raises `ConfigError` when the files cannot be used at the start."""
 
-    def __init__(self, listen: ListenSection, fs: FileSystem, clock: Clock) -> None:
+    def __init__(self, listen: ListenSection, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck) -> None:
         self._files = PortFiles(listen.certificate, listen.key, listen.client_authority)
         self._fs = fs
         self._clock = clock
-        self._content = self._read()
-        self._told = ""
-        self.current, self.certificate = self._load()
+        self._peer = peer
+        self._lock = threading.Lock()
+        self._content = read_tls_files(fs, self._files)
+        self._problem = ""
+        self.current, self._certificate = self._load(self._content[0])
 
     def now(self) -> PortTls:
         """What the next connection gets."""
         return self.current
 
     def look(self) -> bool:
-        """Take what has changed (blocks); was there something?"""
-        try:
-            content = self._read()
-            if content == self._content:
+        """Reload the files if they changed, and return whether a new certificate is in use. Blocks."""
+        with self._lock:
+            try:
+                content = read_tls_files(self._fs, self._files)
+                changed = content != self._content
+                if changed:
+                    self._peer.check_if_shared(content[0])
+                    self.current, self._certificate = self._load(content[0])
+                    _log.info("clients are shown the new certificate in %s", self._files.certificate)
+            except ConfigError as error:
+                if error.message != self._problem:
+                    _log.error("the certificate for clients stays as it was: %s", error.message)
+                self._problem = error.message
                 return False
-            self.current, self.certificate = self._load()
-        except ConfigError as error:
-            if error.message != self._told:
-                _log.error("the certificate for clients stays as it was: %s", error.message)
-            self._told = error.message
-            return False
-        self._content, self._told = content, ""
-        _log.info("clients are shown the new certificate in %s", self._files.certificate)
-        return True
+            self._content, self._problem = content, ""
+            return changed
+
+    def describe(self) -> CertificateInfo:
+        """Reload, then return the certificate in use and any problem with the files on disk. Blocks."""
+        self.look()
+        return msgspec.structs.replace(self._certificate, problem=self._problem)
 
     async def watch(self) -> None:
         """Look now and then, for ever."""
@@ -61,20 +73,13 @@ class ClientPortTls:
             await asyncio.sleep(LOOK_SECONDS)
             await asyncio.to_thread(self.look)
 
-    def _read(self) -> tuple[bytes, ...]:
-        found = []
-        for path in filter(None, self._files):
-            try:
-                found.append(self._fs.read_bytes(path, limit=MIB))
-            except OSError as error:
-                raise ConfigError(f"{path} cannot be read: {error.strerror or error}") from None
-        return tuple(found)
-
-    def _load(self) -> tuple[PortTls, CertificateInfo]:
+    def _load(self, certificate: bytes) -> tuple[PortTls, CertificateInfo]:
         from flyq.security.certificates import validity
 
-        certificate = self._read()[0]
-        subject, end = validity(certificate)
+        try:
+            subject, end = validity(certificate)
+        except ConfigError as error:
+            raise ConfigError(f"{self._files.certificate}: {error.message}") from None
         left = end - datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
         if left < datetime.timedelta():
             _log.error("%s has expired: clients refuse it; put a new one in its place", self._files.certificate)

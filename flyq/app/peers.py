@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import datetime
 import logging
+import ssl
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from flyq.app.config import BrokerConfig
@@ -17,7 +19,7 @@ from flyq.protocol.broker_messages import CertificateInfo
 from flyq.raft.transport_tls import Address, TlsTransport
 from flyq.replica.peer_network import PeerNetwork
 from flyq.security.identity import Identity
-from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
+from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, verify_handshake
 
 _log = logging.getLogger("flyq.broker")
 
@@ -62,6 +64,59 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
     )
 
 
+class PeerCertificateCheck:
+    """Checks that the peer TLS files now on disk would work after a restart. The methods block."""
+
+    def __init__(self, config: BrokerConfig, fs: FileSystem, clock: Clock) -> None:
+        peer = config.peer
+        self.paths = (peer.authority, peer.certificate, peer.key) if peer.tls and config.cluster.members() else ()
+        self._config = config
+        self._fs = fs
+        self._clock = clock
+        self._verified: tuple[bytes, ...] = ()
+
+    def check(self) -> None:
+        """Raise `ConfigError` if the broker would not start, or other brokers would reject it."""
+        config, content = self._config, read_tls_files(self._fs, self.paths)
+        if content == self._verified:
+            return
+        tls = _tls(config, Identity(config.broker.cluster_id, config.broker.id), self._fs, self._clock)
+        try:
+            if len(config.cluster.members()) > 1:
+                verify_handshake(tls)
+        except ssl.SSLError as error:
+            raise ConfigError(
+                f"{config.peer.certificate}: other brokers would reject this certificate "
+                f"({getattr(error, 'verify_message', error)}); it must be signed by {config.peer.authority} "
+                "and allow both serverAuth and clientAuth"
+            ) from None
+        self._verified = content
+
+    def check_if_shared(self, certificate: bytes) -> None:
+        """Call `check` if `certificate` is also the content of the peer certificate file."""
+        if self.paths and read_tls_files(self._fs, [self._config.peer.certificate]) == (certificate,):
+            self.check()
+
+    def problem(self) -> str:
+        """Return the message that `check` raises, or an empty string."""
+        try:
+            self.check()
+        except ConfigError as error:
+            return error.message
+        return ""
+
+
+def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
+    """Return the content of each file, skipping empty paths. Raises `ConfigError` if one cannot be read."""
+    found = []
+    for path in filter(None, paths):
+        try:
+            found.append(fs.read_bytes(path, limit=MIB))
+        except OSError as error:
+            raise ConfigError(f"{path} cannot be read: {error.strerror or error}") from None
+    return tuple(found)
+
+
 def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
     """Transports for both ports."""
     me, insecure = setup.identity.node_id, config.peer.insecure
@@ -92,7 +147,7 @@ def _tls(config: BrokerConfig, identity: Identity, fs: FileSystem, clock: Clock)
     tls = load_peer_tls(PeerTlsFiles(peer.authority, peer.certificate, peer.key))
     now = datetime.datetime.fromtimestamp(clock.wall_ms() / 1000, datetime.UTC)
     try:
-        left = check_certificate(fs.read_bytes(peer.certificate, limit=MIB), identity, now)
+        left = check_certificate(read_tls_files(fs, [peer.certificate])[0], identity, now)
     except ConfigError as error:
         raise ConfigError(f"{peer.certificate}: {error.message}") from None
     if left < datetime.timedelta(days=WARN_DAYS):

@@ -54,6 +54,7 @@ class DescribeBrokerHandler:
         metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""
         loop = asyncio.get_running_loop()
         found = await loop.run_in_executor(services.workers, self._look)
+        certificates = await loop.run_in_executor(services.workers, settings.certificates)
         image, facts = services.image(), self._facts()
         me = image.brokers.get(services.broker_id)
         return Reply(
@@ -79,7 +80,7 @@ class DescribeBrokerHandler:
                 exposed=settings.exposed,
                 fsync=latency(services.metrics.fsync),
                 loop_lag=latency(services.metrics.loop_lag),
-                certificates=list(settings.certificates()),
+                certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
             ),
             (metrics,) if metrics else (),

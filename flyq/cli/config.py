@@ -7,6 +7,7 @@ import os
 import click
 
 from flyq.app.config import KEYS, SECRETS, load_config, load_settings
+from flyq.app.tls_check import check_tls_files
 from flyq.cli.options import config_file_option, format_option
 from flyq.cli.output import Column, emit, note
 from flyq.cli.root import EXIT_CODES
@@ -47,5 +48,6 @@ def _shown(key: str, value: object) -> object:
 @click.argument("file")
 def check(file: str) -> None:
     """Check a settings file, with the environment, without starting anything."""
-    load_config(file, os.environ, {})
+    broker_config, _ = load_config(file, os.environ, {})
+    check_tls_files(broker_config, note)
     note(f"{file} can be used")

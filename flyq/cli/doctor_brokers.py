@@ -34,7 +34,9 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
             seen = f"broker {one.broker_id} of cluster {one.cluster_id} answers in {one.took_ms:g} ms"
             yield Finding(OK, codes.BOOTSTRAP_UNREACHABLE, what, seen)
         elif one.error_name == "NotUpgraded":
-            advice = "give the port that clients use (listen.port, 7171 if nothing else is set)"
+            advice = (
+                "give the port that clients use (listen.port, 7171 by default) and a host name that the broker allows"
+            )
             yield Finding(ERROR, codes.NOT_FLYQ, what, one.error, advice)
         else:
             advice = "start the broker, or correct the address; see that no firewall is in between"
@@ -182,6 +184,11 @@ def _files(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int
 
 
 def _certificates(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, now_ms: int) -> Iterator[Finding]:
+    for problem in dict.fromkeys(certificate.problem for certificate in about.certificates if certificate.problem):
+        advice = (
+            "replace the files before restarting the broker, and verify them with flyq config check (docs/deploy.md)"
+        )
+        yield Finding(ERROR, codes.CERTIFICATE, what, problem, advice)
     for certificate in about.certificates:
         left = certificate.expires_ms - now_ms
         if left < CERTIFICATE_DAYS * DAY_MS:

@@ -16,6 +16,7 @@ from flyq.cli.serving import SIGNALS
 from flyq.client.bootstrap import Address, parse_bootstrap
 from flyq.model.errors import ConfigError, FlyqError, UsageError
 from flyq.model.units import parse_duration_ms
+from flyq.net.listen import listen_addresses
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -122,7 +123,8 @@ class Exporter:
         served.push_async_callback(runner.cleanup)
         host, port = self._address
         try:
-            await web.TCPSite(runner, host, port, reuse_address=True).start()
+            for address in await listen_addresses(host):
+                await web.TCPSite(runner, address, port, reuse_address=True).start()
         except OSError as error:
             raise FlyqError(f"cannot listen on {self._address}: {error.strerror or error}") from None
         note(f"the exporter is ready at http://{self._address}/metrics")

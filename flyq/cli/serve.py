@@ -7,6 +7,7 @@ import os
 import click
 
 from flyq.app.config import BrokerConfig, load_config
+from flyq.app.tls_check import check_tls_files
 from flyq.cli.output import note
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import run_async
@@ -43,6 +44,7 @@ def serve(
     flags = {"listen.host": host, "listen.port": port, "listen.insecure": insecure, "broker.data_dir": data_dir}
     config, _ = load_config(config_file, os.environ, flags)
     if check_config:
+        check_tls_files(config, note)
         note("the configuration can be used")
         return
     run_async(_run(config))

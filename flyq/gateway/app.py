@@ -35,6 +35,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import KIB
 from flyq.net.closing import close_port
+from flyq.net.listen import listen_addresses
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.tls_door import TlsDoor, Welcome, open_door
 from flyq.security.logins import Logins
@@ -108,7 +109,8 @@ class Gateway:
                 self._server = door = await open_door(host, port, BACKLOG, partial(_over_tls, self._tls, connection))
                 self.port = door.port
                 return
-            self._server = await loop.create_server(connection, host, port, backlog=BACKLOG, reuse_address=True)
+            addresses = await listen_addresses(host)
+            self._server = await loop.create_server(connection, addresses, port, backlog=BACKLOG, reuse_address=True)
         except OSError as error:
             await self._runner.cleanup()
             self._runner = None
@@ -169,7 +171,7 @@ class Gateway:
             headers.get("Host"),
             headers.get("Origin"),
             None if visits else headers.get("Sec-Fetch-Site"),
-            self._allowed,
+            self._allowed if self._tls is None else self._allowed | self._tls().names,
             local[0] if local else "",
         )
         if reason is not None:

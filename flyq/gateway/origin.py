@@ -36,7 +36,7 @@ def split_host(value: str) -> tuple[str, int | None] | None:
 
 def allowed_names(names: Iterable[str]) -> frozenset[str]:
     """The names that `Host` may hold: this machine's, and those that the broker listens on or advertises."""
-    return LOCAL_NAMES | {name.strip("[]").lower() for name in names if name}
+    return LOCAL_NAMES | {name.strip("[]").lower().removesuffix(".") for name in names if name}
 
 
 def refusal(
@@ -49,10 +49,12 @@ def refusal(
     parsed = split_host(host)
     if parsed is None:
         return f"the Host header {host[:200]!r} is not a host and a port"
-    if parsed[0] not in allowed and parsed[0] != local_address.lower():
+    name = parsed[0].removesuffix(".")
+    wildcard = "*." + name.partition(".")[2]  # one label, as in certificates
+    if name not in allowed and wildcard not in allowed and name != local_address.lower():
         return (
-            f"this broker is not called {parsed[0][:200]!r} (allowed are {', '.join(sorted(allowed))}); "
-            "set listen.advertise to the name that clients use"
+            f"the host name {name[:200]!r} is not allowed (allowed: {', '.join(sorted(allowed))[:500]}); "
+            "add it to listen.names or set listen.advertise on the broker"
         )
     if origin is not None and not _same_origin(origin, parsed):
         return f"requests of web pages from {origin[:200]!r} are not served"

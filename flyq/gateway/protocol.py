@@ -36,7 +36,8 @@ MAX_REQUEST_BYTES = 64 * KIB
 MAX_EARLY_BYTES = 64 * KIB
 """Bytes of frames sent before the 101 that are kept; the socket is read no further then."""
 
-_UPGRADE_START = b"GET /v1/binary "
+_UPGRADE_PATH = "/v1/binary"
+_UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
 _HEAD_END = b"\r\n\r\n"
 
 
@@ -144,10 +145,9 @@ class GatewayProtocol(RequestHandler):
             self._unread = None
 
     def data_received(self, data: bytes) -> None:
-        """aiohttp knows no upgrade to our protocol and would read what follows the request as HTTP. So the head of a
-        first request for the upgrade is told apart here, and the bytes behind it are kept for whoever gets them."""
+        """Hold back the bytes that follow an upgrade request, which aiohttp would discard or parse as HTTP."""
         if self._state is _State.HTTP:
-            self._pass_http(data)
+            self._find_upgrade(data)
         elif self._state is _State.EARLY:
             self._keep(data)
         elif self._state is _State.HEAD:
@@ -156,29 +156,46 @@ class GatewayProtocol(RequestHandler):
             self._judge_start(data)
 
     def hand_over(self) -> bytes | None:
-        """The transport gets another protocol: what was received for it so far; None when this is not the first
-        request of the connection, which cannot be upgraded any more."""
-        if self._state is not _State.EARLY:
+        """Return the bytes received after the upgrade request, or None if the connection cannot be upgraded."""
+        if self._state is not _State.EARLY or self._unread is not None:
             return None
         early, self._kept = bytes(self._kept), bytearray()
         self.keep_alive(False)
         return early
 
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        """Close after a refused upgrade: frames may follow it, so a proxy must not reuse the connection."""
+        if request.path == _UPGRADE_PATH:
+            resp.force_close()
+        return await super().finish_response(request, resp, start_time)
+
     def _judge_start(self, data: bytes) -> None:
         """The first bytes say who is there; a few may be too few."""
         self._kept += data
         start = bytes(self._kept)
-        if _UPGRADE_START.startswith(start) or (len(start) < len(MAGIC) and MAGIC.startswith(start)):
+        if len(start) < len(MAGIC) and MAGIC.startswith(start):
             return
         self._kept.clear()
         if start.startswith(MAGIC):
             self._refuse_frames()
-        elif start.startswith(_UPGRADE_START):
-            self._state = _State.HEAD
-            self._pass_head(start)
         else:
             self._state = _State.HTTP
-            self._pass_http(start)
+            self._find_upgrade(start)
+
+    def _find_upgrade(self, data: bytes) -> None:
+        """Look for the request line of an upgrade, which may be split between reads."""
+        seen = self._last + data
+        start = seen.find(_UPGRADE_START)
+        if start < 0:
+            self._last = seen[1 - len(_UPGRADE_START) :]
+            self._pass_http(data)
+            return
+        length = start + len(_UPGRADE_START) - len(self._last)
+        self._state, self._last = _State.HEAD, b""
+        self._pass_http(data[:length])
+        self._pass_head(data[length:])
 
     def _pass_head(self, data: bytes) -> None:
         """Give aiohttp what belongs to the head; `_last` holds the three bytes before, the end may be split."""
@@ -189,14 +206,21 @@ class GatewayProtocol(RequestHandler):
             self._pass_http(data)
             return
         length = end + len(_HEAD_END) - len(self._last)
-        self._state = _State.EARLY
-        super().data_received(data[:length])
-        if length < len(data):
+        self._last = b""
+        self._pass_http(data[:length])
+        # Ask the parser: the same text can occur in a header or body of another request.
+        if self._messages and getattr(self._messages[-1][0], "path", "") == _UPGRADE_PATH:
+            self._state = _State.EARLY
             self._keep(data[length:])
+        else:
+            self._state = _State.HTTP
+            self._pass_http(data[length:])
 
     def _pass_http(self, data: bytes) -> None:
         """Give aiohttp what may be a request, as long as it can become one: a loop that reads much at once would
         otherwise pile it up before the first answer."""
+        if self.transport is None:
+            return
         if self._seen_requests != self._request_count:
             self._seen_requests = self._request_count
             self._unparsed = 0

@@ -56,7 +56,7 @@ class Upgrade:
         protocol = cast(GatewayProtocol, request.protocol)
         early = protocol.hand_over()
         if early is None:
-            return _declined("the upgrade must be the first request of a connection")
+            return _declined("read all earlier responses, then send `GET /v1/binary` without a query")
         connection = ServerConnection(self._registry, peer_of(request))
         transport.write(_SWITCHING)
         transport.set_protocol(connection)
@@ -75,10 +75,8 @@ class Upgrade:
 
 
 def _declined(reason: str) -> web.Response:
-    """426, and the end of the connection: what follows the request can be anything."""
     response = error_answer(NotUpgraded(reason))
     response.headers["Upgrade"] = UPGRADE_PROTOCOL
-    response.force_close()
     return response
 
 

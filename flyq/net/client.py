@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
 from collections.abc import Callable, Sequence
 from ssl import SSLCertVerificationError, SSLContext, SSLError
 from typing import TypeVar
+
+import msgspec
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
@@ -20,6 +23,7 @@ from flyq.model.errors import (
     RequestTimedOut,
 )
 from flyq.model.limits import GIB, KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
+from flyq.model.names import terminal_text
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import dial
 from flyq.protocol import apis
@@ -33,6 +37,8 @@ UPGRADE_PATH = "/v1/binary"
 UPGRADE_PROTOCOL = "flyq/1"
 
 _MAX_HANDSHAKE = 8 * KIB
+_JSON_TYPE = re.compile(rb"\r\ncontent-type: *application/json", re.IGNORECASE)
+_CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
 """A connection on which nothing came for that long is asked, and closed when it is silent for as long again."""
@@ -258,8 +264,16 @@ class ClientConnection(FrameConnection):
             self._refused("", AuthenticationFailed("the token is not known, or not valid any more"))
         elif status.split(" ")[1:2] == ["503"]:
             self._refused("", NotReady(f"{self.address} is starting, or has too many clients; retry shortly"))
+        elif status.split(" ")[1:2] in (["502"], ["504"]):
+            self._refused(
+                "", BrokerUnreachable(f"{self.address}: the proxy cannot reach the broker ({status[:100]!r})")
+            )
         elif status.split(" ")[1:2] != ["101"]:
-            self._refused(f"it answers {status[:100]!r}")
+            reason = _error_message(received[:end], received[end + 4 :])
+            if reason:
+                self._refused("", NotUpgraded(f"{self.address} refused the connection ({status[9:12]}): {reason}"))
+            elif reason is not None:
+                self._refused(f"it answers {status[:100]!r}")
         elif len(received) > end + 4:
             self._refused("it sends frames without being asked")
         else:
@@ -313,6 +327,19 @@ class ClientConnection(FrameConnection):
         for _, future in calls.values():
             if not future.done():
                 future.set_exception(self._lost)
+
+
+def _error_message(head: bytearray, body: bytearray) -> str | None:
+    """Return the message of a broker's HTTP error, "" for any other response, or None while the body is incomplete."""
+    length = _CONTENT_LENGTH.search(head)
+    if length is None or int(length[1]) > _MAX_HANDSHAKE or not _JSON_TYPE.search(head):
+        return ""
+    if len(body) < int(length[1]):
+        return None
+    try:
+        return terminal_text(str(msgspec.json.decode(body)["error"]["message"])[:1000])
+    except (msgspec.DecodeError, ValueError, KeyError, TypeError, RecursionError):
+        return ""
 
 
 def _show(host: str, port: int) -> str:

@@ -16,6 +16,7 @@ from ssl import SSLContext
 from typing import NamedTuple
 
 from flyq.model.limits import HANDSHAKE_SHARE, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB, MAX_HANDSHAKES
+from flyq.net.listen import listen_addresses
 
 _log = logging.getLogger("flyq.net")
 
@@ -161,13 +162,12 @@ class TlsDoor:
 
 async def open_door(host: str, port: int, backlog: int, connected: Connected) -> TlsDoor:
     """Listen on all addresses of `host`, on one port; 0 = any free one. Raises `OSError`."""
-    loop = asyncio.get_running_loop()
-    found = await loop.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     listening: list[socket.socket] = []
     try:
-        for family, address in dict.fromkeys((info[0], info[4]) for info in found):
+        for address in await listen_addresses(host):
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
             wanted = port or (listening[0].getsockname()[1] if listening else 0)
-            one = socket.create_server((str(address[0]), wanted), family=family, backlog=backlog)
+            one = socket.create_server((address, wanted), family=family, backlog=backlog)
             one.setblocking(False)
             listening.append(one)
     except BaseException:

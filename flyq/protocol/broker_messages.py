@@ -26,11 +26,12 @@ class LatencyInfo(Message):
 
 class CertificateInfo(Message):
     """A certificate that the broker uses. `use`: `peer`, `authority` (both as they were at its start) or `client`: what
-    clients are shown now."""
+    clients are shown now. `problem` says why the files now on disk cannot be used."""
 
     use: str
     subject: str
     expires_ms: int
+    problem: str = ""
 
 
 class ReasonInfo(Message):

@@ -21,6 +21,7 @@ from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_RAFT_STRANGERS
 from flyq.net.closing import close_port
 from flyq.net.dial import dial
+from flyq.net.listen import listen_addresses
 from flyq.raft.transport import Hello, Receiver, Refusal
 from flyq.raft.transport_judge import Knock, Refusals, RefusedError, heard, identified, is_loopback
 from flyq.raft.transport_link import Link
@@ -121,7 +122,7 @@ class TlsTransport:
         try:
             self._server = await loop.create_server(
                 lambda: _Incoming(self._settings, self._tls, self._admit),
-                self._listen.host,
+                await listen_addresses(self._listen.host),
                 self._listen.port,
                 start_serving=False,
             )

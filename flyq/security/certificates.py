@@ -27,6 +27,7 @@ NODE_DAYS = 10 * 365
 BACKDATED = datetime.timedelta(days=1)
 """A broker whose clock is behind accepts a new certificate."""
 
+_MALFORMED = (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 _CLUSTER_ID = re.compile(r"[A-Za-z0-9._~-]+")
 
 
@@ -86,10 +87,14 @@ def check_certificate(certificate: bytes, identity: Identity, now: datetime.date
         found = x509.load_pem_x509_certificate(certificate)
         names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    except (ValueError, x509.ExtensionNotFound) as error:
-        raise ConfigError(f"the certificate cannot be read, or names no broker: {error}") from error
+    except x509.ExtensionNotFound:
+        uris = []
+    except _MALFORMED as error:
+        raise ConfigError(f"the certificate cannot be read: {error}") from error
+    if not uris:
+        raise ConfigError(f"the certificate names no broker; reissue it with the subjectAltName URI:{identity}")
     if [parse_identity(uri) for uri in uris] != [identity]:
-        raise ConfigError(f"the certificate is for {', '.join(uris)[:200] or 'nobody'}, this broker is {identity}")
+        raise ConfigError(f"the certificate is for {', '.join(uris)[:200]}, this broker is {identity}")
     if now < found.not_valid_before_utc:
         raise ConfigError(
             f"the certificate is not valid before {found.not_valid_before_utc:%Y-%m-%d %H:%M} UTC, and the clock says "
@@ -107,6 +112,17 @@ def validity(certificate: bytes) -> tuple[str, datetime.datetime]:
     except ValueError as error:
         raise ConfigError(f"the certificate cannot be read: {error}") from error
     return found.subject.rfc4514_string()[:200], found.not_valid_after_utc
+
+
+def host_names(certificate: bytes) -> frozenset[str]:
+    """Return the DNS names and IP addresses of a PEM certificate in lower case; none if they cannot be parsed."""
+    try:
+        extensions = x509.load_pem_x509_certificate(certificate).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, *_MALFORMED):
+        return frozenset()
+    hosts = (name.value for name in names if isinstance(name, x509.DNSName | x509.IPAddress))
+    return frozenset(str(host).lower().removesuffix(".") for host in hosts)
 
 
 def _name(host: str) -> x509.GeneralName:

@@ -34,6 +34,19 @@ def load_peer_tls(files: PeerTlsFiles) -> PeerTls:
     return PeerTls(server, _context(ssl.PROTOCOL_TLS_CLIENT, files))
 
 
+def verify_handshake(tls: PeerTls) -> None:
+    """Connect the two contexts in memory, which verifies the certificate for both roles.
+
+    Raises:
+        ssl.SSLError: A broker that trusts the same authority would reject the certificate.
+    """
+    server, client = TlsPipe(tls.server, server=True), TlsPipe(tls.client, server=False)
+    client.start()
+    while not server.established:
+        server.feed(client.to_network())
+        client.feed(server.to_network())
+
+
 def shown_identity(connection: Any) -> Identity | None:
     """Whom the peer's certificate names, after the handshake of an `ssl.SSLObject`. None
     when it names no broker, or several."""
@@ -121,7 +134,7 @@ def _context(protocol: int, files: PeerTlsFiles) -> ssl.SSLContext:
     except (OSError, ssl.SSLError) as error:
         raise ConfigError(f"{files.authority}: the authority's certificate cannot be read: {error}") from error
     try:
-        context.load_cert_chain(files.certificate, files.key)
+        context.load_cert_chain(files.certificate, files.key, password=lambda: "")  # never prompt
     except (OSError, ssl.SSLError) as error:
         raise ConfigError(
             f"{files.certificate} and {files.key}: this broker's certificate and key cannot be used: {error}"

@@ -32,11 +32,15 @@ class PortTls(NamedTuple):
     binding: ChannelBinding
     handshake: float
     """Seconds of a processor that one takes."""
+    names: frozenset[str] = frozenset()
+    """Host names and addresses in the certificate."""
 
 
 def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
     """The broker's end; `certificate` is what the file of that name holds. Reads the files (blocks). Raises
     `ConfigError` with the file that cannot be used."""
+    from flyq.security.certificates import host_names  # clients do not load cryptography
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(_CIPHERS)
@@ -47,7 +51,11 @@ def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
     if files.client_authority:
         _load_authority(context, files.client_authority)
         context.verify_mode = ssl.CERT_OPTIONAL  # without one there is still the password
-    return PortTls(context, endpoint_binding(_first(certificate)), min(_handshake(context) for _ in range(3)))
+    try:
+        cost = min(_handshake(context) for _ in range(3))
+    except ssl.SSLError as error:
+        raise ConfigError(f"{files.certificate}: a TLS handshake with this certificate fails: {error}") from error
+    return PortTls(context, endpoint_binding(_first(certificate)), cost, host_names(certificate))
 
 
 def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:

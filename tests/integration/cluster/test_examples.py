@@ -27,7 +27,9 @@ def test_an_example_can_be_used(node: int) -> None:
         [sys.executable, "-m", "flyq", "serve", "-c", file, "--check-config"],
         env=environment(), capture_output=True, text=True, check=False, timeout=60,
     )  # fmt: skip
-    assert (done.returncode, done.stderr) == (0, "the configuration can be used\n")
+    warning, result = done.stderr.splitlines()
+    assert warning.startswith("warning: TLS files not found")
+    assert (done.returncode, result) == (0, "the configuration can be used")
 
 
 def test_the_examples_are_one_cluster() -> None:

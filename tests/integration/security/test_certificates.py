@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import shutil
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -22,6 +23,15 @@ from flyq.security.port_tls import client_tls
 NOW = datetime.datetime.now(datetime.UTC)
 LONG_AGO = NOW - datetime.timedelta(days=NODE_DAYS + 2)
 HOSTS = ("127.0.0.1", "localhost")
+
+
+@pytest.fixture
+async def secure(secure: Any) -> Any:
+    """A broker that uses node.pem for clients only. test_renewal.py covers a certificate shared with peers."""
+    await secure.broker.stop()
+    certificate, key = (shutil.copy(secure.folder / "1" / name, secure.folder) for name in ("node.pem", "node.key"))
+    await secure.start(FLYQ_PEER__CERTIFICATE=certificate, FLYQ_PEER__KEY=key)
+    return secure
 
 
 def own_authority(secure: Any) -> KeyPair:

@@ -81,3 +81,17 @@ def test_any_header_is_judged_and_nothing_strange_is_served(host: str, origin: s
         parsed = split_host(host)
         assert parsed is not None and parsed[0] in ALLOWED
         assert origin is None or parsed[0] in origin.lower()
+
+
+@pytest.mark.parametrize(
+    ("host", "allowed"),
+    [
+        ("a.flyq.test", True),
+        ("A.flyq.test.:1", True),
+        ("flyq.test", False),
+        ("a.b.flyq.test", False),
+        ("a.test", False),
+    ],
+)
+def test_wildcard_matches_one_label(host: str, allowed: bool) -> None:
+    assert (refusal(host, None, None, allowed_names(["*.flyq.test"]), "") is None) is allowed

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 from typing import Any
 
 import pytest
@@ -70,10 +71,50 @@ async def test_a_request_in_small_pieces_is_upgraded(door: Any) -> None:
     writer.close()
 
 
-async def test_the_upgrade_comes_first_or_never(door: Any) -> None:
-    received = await door.send(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n" + UPGRADE)
-    assert received.startswith(b"HTTP/1.1 200 ")
-    assert b"HTTP/1.1 426 " in received
+LIVEZ = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+
+@pytest.mark.parametrize("piece", [1, 7, 1000])
+async def test_upgrade_pipelined_after_other_requests(door: Any, piece: int) -> None:
+    reader, writer = await door.connect()
+    data = LIVEZ * 2 + UPGRADE + HELLO
+    for at in range(0, len(data), piece):
+        writer.write(data[at : at + piece])
+        await asyncio.sleep(0)
+    responses = await reader.readuntil(b"Connection: Upgrade\r\n\r\n")
+    assert re.findall(rb"HTTP/1.1 (\d+)", responses) == [b"200", b"200", b"101"]
+    assert (await read_frame(reader))[0].kind == Kind.RESPONSE
+    writer.close()
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    [
+        LIVEZ,
+        LIVEZ[:-2] + b"X-Note: GET /v1/binary HTTP/1.1\r\n\r\n",
+        LIVEZ[:-2] + b"Content-Length: 15\r\n\r\n" + UPGRADE[:15],
+        LIVEZ[:-2] + b"Content-Length: %d\r\n\r\n" % len(UPGRADE) + UPGRADE,
+    ],
+    ids=["plain", "upgrade-in-header", "request-line-in-body", "upgrade-in-body"],
+)
+async def test_upgrade_on_a_reused_connection(door: Any, earlier: bytes) -> None:
+    reader, writer = await door.connect()
+    for _ in range(2):
+        writer.write(earlier)
+        assert b"HTTP/1.1 200 " in await reader.readuntil(b"}")
+    writer.write(UPGRADE + HELLO)
+    assert b"HTTP/1.1 101 " in await reader.readuntil(b"\r\n\r\n")
+    assert (await read_frame(reader))[0].kind == Kind.RESPONSE
+    await door.send(b"")  # returns after the HTTP idle timeout, which must not close the upgraded connection
+    writer.write(HELLO)
+    assert (await read_frame(reader))[0].kind == Kind.RESPONSE
+    writer.close()
+
+
+async def test_refused_upgrade_is_not_kept_alive(door: Any) -> None:
+    received = await door.send(UPGRADE.replace(b"broker-1", b"unknown"))
+    assert received.startswith(b"HTTP/1.1 403 ")
+    assert b"\r\nConnection: close\r\n" in received
 
 
 async def test_many_early_bytes_are_served_too(door: Any) -> None:

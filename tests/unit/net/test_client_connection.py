@@ -140,3 +140,28 @@ async def test_an_answer_that_does_not_fit_fails_its_call_only() -> None:
             await client.start_call(apis.METADATA, MetadataRequest())
         await client.start_call(apis.METADATA, MetadataRequest())
         await client.aclose()
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        (b'{"error": {"message": "unknown host"}}', r"refused the connection \(403\): unknown host"),
+        (b'{"error": "another service"}', "403 Forbidden"),
+        (b"\xff", "403 Forbidden"),
+    ],
+)
+async def test_refusal_includes_the_reason_from_the_body(body: bytes, message: str) -> None:
+    response = b"HTTP/1.1 403 Forbidden\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
+    connection = ClientConnection("127.0.0.1", 0)
+    for byte in response + body:
+        connection.get_buffer(-1)[0] = byte
+        connection.buffer_updated(1)
+    with pytest.raises(NotUpgraded, match=message):
+        connection._upgraded.result()
+
+
+async def test_bad_gateway_is_retriable() -> None:
+    async with server(b"HTTP/1.1 502 Bad Gateway\r\n\r\n") as port:
+        with pytest.raises(BrokerUnreachable, match="the proxy cannot reach the broker") as caught:
+            await ClientConnection.open("127.0.0.1", port)
+    assert caught.value.retriable

@@ -1,0 +1,45 @@
+"""Choose the local addresses to listen on."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import socket
+
+_log = logging.getLogger("flyq.net")
+
+_UNAVAILABLE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
+
+
+async def listen_addresses(host: str) -> list[str]:
+    """Resolve a host, leaving out IPv6 addresses that this machine cannot bind.
+
+    With IPv6 disabled, `localhost` often still resolves to ::1, which makes `create_server` fail.
+
+    Args:
+        host: A name or an address; empty for all interfaces.
+
+    Returns:
+        Numeric addresses. If none is usable, all are returned so that binding reports the error.
+
+    Raises:
+        OSError: The name cannot be resolved.
+    """
+    loop = asyncio.get_running_loop()
+    found = await loop.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    usable = [info for info in found if info[0] != socket.AF_INET6 or _has_ipv6(info[4])]
+    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # no lookup, and the IPv6 scope is kept
+    return list(dict.fromkeys(socket.getnameinfo(info[4], numeric)[0] for info in usable or found))
+
+
+def _has_ipv6(address: tuple[object, ...]) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(address)
+    except OSError as error:
+        if error.errno not in _UNAVAILABLE:
+            raise
+        _log.info("not listening on %s: %s", address[0], error.strerror)
+        return False
+    return True
