@@ -132,36 +132,39 @@ class GroupLag:
         if offset >= end:
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         try:
-            written = await self._time_at(partition, offset)
+            written, after = await self._time_at(partition, offset)
         except FlyqError:  # it moved to another leader, or is damaged: who leads it tells
-            written = None
+            written, after = None, offset
+        if written is None and after >= end:  # compaction has removed all the rest
+            return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         seconds = None if written is None else max(0.0, (self._services.wall_ms() - written) / 1000)
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
 
-    async def _time_at(self, partition: ServedPartition, offset: int) -> int | None:
-        known = self._times.pop((partition.id, offset), None)
+    async def _time_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
+        """Return the next record's timestamp, or None and the offset up to which there is no record."""
+        known, after = self._times.pop((partition.id, offset), None), offset
         if known is None:
-            known = await self._looked_up(partition, offset)
+            known, after = await self._looked_up(partition, offset)
         if known is not None:
             self._times[(partition.id, offset)] = known
             if len(self._times) > MOST_TIMES:
                 del self._times[next(iter(self._times))]
-        return known
+        return known, after
 
-    async def _looked_up(self, partition: ServedPartition, offset: int) -> int | None:
+    async def _looked_up(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
         for _ in range(MOST_HOLES):
             if self._reads <= 0 or offset >= partition.high_watermark:
-                return None
+                break
             self._reads -= 1
             result = partition.read(offset, 1, -1, -1)
             if isinstance(result, asyncio.Future):
                 result = await result
             if not len(result.data):
-                return None
+                break
             found, offset = first_timestamp(result.data, offset)
             if found is not None:
-                return found
-        return None
+                return found, offset
+        return None, offset
 
     def snapshots(self) -> Iterable[Snapshot | None]:
         """Lag as it was at the last `refresh`; members as they are."""

@@ -10,9 +10,9 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
-from flyq.broker.producer_owners import OWNERS_LEVEL
 from flyq.host.clock import Clock
 from flyq.metadata.commands import BrokerEndpoint, encode_command
+from flyq.metadata.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, MetadataConflict, OutcomeUnknown, StorageFull
@@ -26,7 +26,7 @@ _log = logging.getLogger("flyq.broker")
 
 WAIT_SECONDS = 0.2
 """Between two looks at metadata that does not change."""
-LEVEL = OWNERS_LEVEL
+LEVEL = START_OFFSETS_LEVEL
 """Highest feature level that this version knows (M9)."""
 
 

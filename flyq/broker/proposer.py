@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 from flyq.broker.services import Services
-from flyq.metadata.commands import AlterTopicConfigs, Command, DeleteTopic, encode_command
+from flyq.metadata.commands import (
+    AddPartitions,
+    AlterTopicConfigs,
+    Command,
+    DeleteTopic,
+    SetFeatureLevel,
+    encode_command,
+)
 from flyq.metadata.controller import handle
+from flyq.metadata.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.machine import Outcome
 from flyq.metadata.replay import replay_all
-from flyq.model.errors import FlyqError, RequestTimedOut, StorageFull
+from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, StorageFull
 
 _PROPOSALS_AT_ONCE = 64
 """Proposals of one handler under way: enough to share each fsync, few enough to leave room for others."""
@@ -49,11 +58,21 @@ class Proposer:
             deadline = loop.time() + timeout_ms / 1000 - _MARGIN_SECONDS
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
+                if isinstance(command, AddPartitions | DeleteTopic) and self._services.image().groups is not None:
+                    # Not earlier: until a group needs the level, brokers can be downgraded.
+                    await self.raise_level(START_OFFSETS_LEVEL, deadline)
                 return await self._commit(command, deadline)
         except TimeoutError:
             raise RequestTimedOut(
                 "the change was not confirmed in time, it may happen yet; look at the state"
             ) from None
+
+    async def raise_level(self, level: int, deadline: float | None) -> None:
+        """Raise the cluster's feature level to `level`, provided that every broker supports it."""
+        image = self._services.image()
+        if image.feature_level < level and all(broker.level >= level for broker in image.brokers.values()):
+            with suppress(InvalidRequest):  # an older broker has just registered
+                await self.propose(SetFeatureLevel(level), deadline=deadline)
 
     async def refresh(self, deadline: float) -> None:
         """Returns when all that was committed before is applied here: a broker of a cluster may be behind another one
@@ -68,7 +87,7 @@ class Proposer:
                 applied = await consensus.propose(data)
             except StorageFull:
                 # S7: a full disk must not keep anybody from deleting; nothing was written
-                if not isinstance(command, DeleteTopic | AlterTopicConfigs):
+                if not isinstance(command, DeleteTopic | AlterTopicConfigs | SetFeatureLevel):
                     raise
                 if not await asyncio.to_thread(self._services.make_room):
                     raise

@@ -6,7 +6,7 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import click
 
@@ -17,6 +17,7 @@ from flyq.model.ids import TopicPartition
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer import Consumer
+    from flyq.client.group_consumer import GroupConsumer
 
 _RESET = {From.STORED: "latest", From.START: "earliest", From.END: "latest"}
 
@@ -42,7 +43,7 @@ def group_consumer(
 ) -> Consumer:
     """A member that shares the topics of `tps`; `chosen`: no member, it reads exactly these partitions."""
     topics = [] if chosen else list(dict.fromkeys(tp.topic for tp in tps))
-    return client.consumer(
+    consumer = client.consumer(
         *topics,
         partitions=tps if chosen else (),
         group_id=group,
@@ -50,6 +51,8 @@ def group_consumer(
         enable_auto_commit=commit,
         auto_offset_reset=_RESET[spec.kind],
     )
+    cast("GroupConsumer", consumer).stores_start_offsets = commit
+    return consumer
 
 
 @asynccontextmanager

@@ -424,8 +424,11 @@ class Consumer(Groupless):
             return None
         fetcher.state.take(state)
         if not records:
+            first = state.empty.start if state.empty.stop == state.position else state.position
+            state.empty = range(first, header.next_offset)
             state.position = header.next_offset
             return None
+        state.empty = range(records[-1].offset + 1, header.next_offset)
         return Chunk(state, records, header.next_offset)
 
     def _check_turn(self) -> None:

@@ -22,6 +22,7 @@ from flyq.client.groupless import Handler
 from flyq.client.handout import Chunk, Gathered
 from flyq.client.heartbeats import Heartbeats
 from flyq.client.holdings import Holding
+from flyq.client.partition_state import Reset
 from flyq.client.records import ConsumerBatch, ConsumerRecord, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.runner import Runner, RunSettings
@@ -50,6 +51,8 @@ class GroupConsumer(Consumer):
     ) -> None:
         super().__init__(cluster, settings, topics, partitions)
         self.group = group
+        self.stores_start_offsets = True
+        """Set to False before `start`, with `enable_auto_commit=False`, to read without changing a group's offsets."""
         self._heartbeats = heartbeats
         self._listener = listener
         self._in_group: GroupLife | None = None
@@ -70,14 +73,23 @@ class GroupConsumer(Consumer):
         await self.aclose()
 
     async def start(self) -> None:
-        """Join the group, or find where it stands in the partitions given. Raises `UnknownTopic`, `GroupFull`,
-        `InvalidConfig` (no such assignor) and such; a group that does not answer is waited for in the background."""
+        """Fix the group's starting point, then join the group or take the given partitions.
+
+        Partitions that another member must release first arrive later. If the coordinator is unavailable, joining
+        continues in the background.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            GroupFull: The group cannot take another member.
+            InvalidConfig: The assignor does not exist.
+        """
         if self._fetcher is not None or self._closed:
             raise UsageError("a consumer is started once")
         self._fetcher = Fetcher(self._cluster, self.settings)
         self._in_group = GroupLife(
             self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
         )
+        self._in_group.stores_start &= self.stores_start_offsets
         try:
             if self._topics:
                 await self._in_group.join(self._topics)
@@ -134,21 +146,21 @@ class GroupConsumer(Consumer):
         super().seek(partition, offset)
         self._moved(partition)
 
-    async def seek_to_beginning(self, *partitions: TopicPartition) -> None:
-        await super().seek_to_beginning(*partitions)
-        self._moved(*partitions)
-
-    async def seek_to_end(self, *partitions: TopicPartition) -> None:
-        await super().seek_to_end(*partitions)
-        self._moved(*partitions)
-
-    async def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
-        await super().seek_to_time(timestamp_ms, *partitions)
-        self._moved(*partitions)
+    async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
+        """Seeking all partitions includes those of the first assignment that have not arrived yet."""
+        self._open_fetcher()
+        rebalance = self._life.rebalance
+        if not partitions and rebalance is not None and (expected := rebalance.expected()):
+            offsets = await self._offsets(dict.fromkeys(expected, reset.at))
+            offsets |= await self.end_offsets([tp for tp, offset in offsets.items() if offset < 0])
+            rebalance.seek_on_arrival(offsets)
+        if sought := tuple(partitions or self.assignment):
+            await super()._look_up(reset, sought)
+            self._moved(*sought)
 
     def _moved(self, *partitions: TopicPartition) -> None:
         holdings = self._life.holdings
-        for tp in partitions or tuple(holdings.by_tp):
+        for tp in partitions:
             holding = holdings.by_tp.get(tp)
             if holding is not None and holding.state is not None and holding.state.moved_to >= 0:
                 holding.moved(holding.state.moved_to)
@@ -198,7 +210,7 @@ class GroupConsumer(Consumer):
             holding = self._life.holdings.by_tp.get(tp)
             if holding is not None and key == holding.key and key in found:
                 holding.index = found[key].index  # without membership: the next commit replaces what was just read
-        return {tp: as_offset(found.get(key)) for tp, key in keys.items()}
+        return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
 
     # -- records ------------------------------------------------------------------------------------------
 
@@ -290,6 +302,11 @@ class GroupConsumer(Consumer):
         if self._life.conflict is not None:
             self._life.check()
 
+    async def _gather(self, found: Gathered, limit: int, deadline: float | None, *, only_first: bool) -> None:
+        await super()._gather(found, limit, deadline, only_first=only_first)
+        if self._fetcher is not None:  # a deleted topic's offsets must not be committed for its successor
+            found.drop_stale(self._fetcher.state.partitions)
+
     def _hand_out(self, found: _Records) -> _Records:
         kept: _Records = {}
         for holding, records in self._still_mine(found).items():
@@ -321,6 +338,8 @@ class GroupConsumer(Consumer):
 
     async def _next_chunk(self, deadline: float | None) -> Chunk | None:
         life = self._life
+        if life.rebalance is not None:
+            life.rebalance.listening.set()
         membership = life.membership if self._runner is None else None
         if membership is not None:
             membership.is_waiting()

@@ -5,24 +5,30 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
+from flyq.client import start_offsets
 from flyq.client.cluster import Cluster
 from flyq.client.committer import Committer
 from flyq.client.fetcher import Fetcher
 from flyq.client.group_member import GroupMember, PartitionKey
-from flyq.client.group_offsets import as_offset, fetch_committed
+from flyq.client.group_offsets import fetch_committed
 from flyq.client.heartbeats import Heartbeats
 from flyq.client.holdings import Holding, Holdings
 from flyq.client.membership import Event, Membership, Stamp
+from flyq.client.metadata import TopicView
 from flyq.client.partition_state import POLICY
 from flyq.client.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.model.errors import FlyqError, OffsetConflict, UsageError
+from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
 from flyq.model.ids import TopicPartition
 
 _ID_BYTES = 16
+_LISTENER_DELAY = 0.3
+"""Seconds from the end of `start` to the first listener call, unless records are requested earlier. Listeners use the
+variable that `with ... as` binds, possibly from another thread."""
 _COMMIT_SHARE = 0.7
 """Of the time to close: for the listener and the last commit; the rest is for leaving."""
 
@@ -40,11 +46,13 @@ class GroupLife:
         listener: Any,
     ) -> None:
         self.holdings = Holdings()
+        fetcher.upkeep.on_recreated = self.holdings.recreated
         self.membership: Membership | None = None
         self.rebalance: Rebalance | None = None
         self.conflict: FlyqError | None = None
         """What the next call raises."""
         self.commits_itself = group.enable_auto_commit
+        self.stores_start = settings.auto_offset_reset == "latest"
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -61,13 +69,16 @@ class GroupLife:
     # -- members ---------------------------------------------------------------------------------------------
 
     async def join(self, topics: Iterable[str]) -> None:
-        """Become a member, and wait for the first answer of the group's coordinator, at most `request_timeout_ms`:
-        afterwards it goes on in the background. Raises when the group does not take this consumer."""
-        counts = {name: len((await self._cluster.topic(name)).partitions) for name in topics}
+        """Join the group and wait, for at most `request_timeout_ms`, for the partitions that no other member has to
+        release first. Joining then continues in the background. Raises if the group refuses this consumer."""
+        deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
+        views = await self._prepare(list(topics))
+        if self._closing:
+            raise ClientClosed("the consumer is closed")
         clock = self._heartbeats.clock
         member = GroupMember(
             self._group.group_id,
-            list(counts),
+            list(views),
             clock(),
             lambda: os.urandom(_ID_BYTES),
             instance=self._group.instance,
@@ -80,17 +91,35 @@ class GroupLife:
             self._cluster, self._fetcher, self._settings, self._group, self.holdings, membership, self.committer,
             self._listener,
         )  # fmt: skip
-        self.rebalance.topics = counts
+        self.rebalance.subscribed(views)
+        self.rebalance.stores_start = self.stores_start
         self._fetcher.upkeep.pinned = True
         self._heartbeats.add(membership)
         self.start_committing()
-        try:
-            async with asyncio.timeout(self._cluster.settings.request_timeout_ms / 1000):
-                await self.rebalance.first_answer.wait()
-        except TimeoutError:
-            return
+        while not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
+            await self.rebalance.changed(deadline - self._loop.time())
         if self.rebalance.refused is not None:
             raise self.rebalance.refused
+        self._loop.call_later(_LISTENER_DELAY, self.rebalance.listening.set)
+
+    async def _prepare(self, topics: list[str]) -> dict[str, TopicView]:
+        """Look up newly subscribed topics and fix the group's starting point in all their partitions."""
+        if cached := [name for name in topics if name in self._cluster.cache.topics]:
+            with suppress(FlyqError):  # with stale metadata, more partitions count as new: nothing is skipped
+                await self._cluster.refresh(cached)
+        views = {name: await self._cluster.topic(name) for name in topics}
+        await self._store_start(
+            {
+                TopicPartition(name, n): view.topic_id
+                for name, view in views.items()
+                for n in range(len(view.partitions))
+            }
+        )
+        return views
+
+    async def _store_start(self, topic_ids: Mapping[TopicPartition, int]) -> None:
+        if self.stores_start:
+            await start_offsets.store_log_ends(self._cluster, self._group.group_id, topic_ids)
 
     def _tell(self, events: list[Event]) -> None:
         """In the thread of heartbeats."""
@@ -103,14 +132,13 @@ class GroupLife:
         if self.rebalance is not None:
             self.rebalance.heard(events)
 
-    async def subscribe(self, topics: Iterable[str]) -> None:
+    async def subscribe(self, topics: Collection[str]) -> None:
         """Other topics."""
         if self.rebalance is None or self.membership is None:
             raise UsageError("subscribe is for members of a group; assign changes the partitions of this consumer")
         before = self.rebalance.topics
-        self.rebalance.topics = {
-            name: before.get(name) or len((await self._cluster.topic(name)).partitions) for name in topics
-        }
+        views = before | await self._prepare([name for name in topics if name not in before])
+        self.rebalance.subscribed({name: views[name] for name in topics})
         self.membership.subscribe(self.rebalance.topics)
 
     # -- without membership ----------------------------------------------------------------------------------
@@ -123,6 +151,7 @@ class GroupLife:
             await self._commit({h: due[h] for h in gone if h in due})
         new = {tp: Holding((topic_id, tp.partition), 0) for tp, topic_id in wanted.items()}
         new = {tp: h for tp, h in new.items() if tp not in self.holdings.by_tp or self.holdings.by_tp[tp] in gone}
+        await self._store_start({tp: wanted[tp] for tp in new})
         found = await fetch_committed(self._cluster, self._group.group_id, [h.key for h in new.values()])
         self.holdings.remove(gone, lost=False)
         state = self._fetcher.state
@@ -130,13 +159,10 @@ class GroupLife:
         state.assign(left, None)
         state.assign(wanted.items(), POLICY[self._settings.auto_offset_reset])
         for tp, holding in new.items():
-            entry = found[holding.key]
-            holding.begin_at(as_offset(entry), entry.index)
             holding.ready = True
-            if holding.committed is not None:
-                state.move(state.partitions[tp], holding.committed.offset)
             self.holdings.add(holding)
             self.holdings.place(holding, tp, state.partitions[tp])
+            start_offsets.set_position(state, holding, found[holding.key])
         self._fetcher.changed()
         self.start_committing()
 

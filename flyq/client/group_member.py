@@ -24,6 +24,8 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.protocol.group_messages import (
+    ASSIGNED,
+    AWAITING_RELEASE,
     JOIN,
     LEAVE,
     LEAVE_STATIC,
@@ -37,6 +39,7 @@ BACKOFF_SECONDS = 0.3
 """After a refusal that may pass."""
 MOST_OPEN = 16
 """Heartbeats without an answer whose sending is remembered."""
+_PENDING_HEARTBEAT_MS = 300
 
 PartitionKey: TypeAlias = tuple[int, int]
 
@@ -116,6 +119,8 @@ class GroupMember:
         self.leader_epoch = 0
         self.owned: set[PartitionKey] = set()
         self.releasing: set[PartitionKey] = set()
+        self.progress: tuple[frozenset[str], int] | None = None
+        """The subscription of the last accepted heartbeat, and the progress of its assignment."""
         self._new_id = new_id
         self._instance = instance
         self._assignor = assignor
@@ -174,6 +179,7 @@ class GroupMember:
     def subscribe(self, topics: Collection[str], now: float) -> None:
         """Other topics."""
         self.topics = sorted(set(topics))
+        self.progress = None
         self._beat_soon(now)
 
     def leave(self, now: float, *, static: bool = False) -> None:
@@ -262,6 +268,8 @@ class GroupMember:
             return
         self._accepted = request.seq
         self._well(response, sent, now)
+        if self.state is State.MEMBER:
+            self.progress = (frozenset(request.topics or ()), response.progress or _guess_progress(response))
 
     def no_answer(self, request: GroupHeartbeatRequest, now: float) -> None:
         """It was not sent, or its connection broke: the coordinator may be another one."""
@@ -344,3 +352,10 @@ class GroupMember:
         self._commit_seq = 0
         self._interval = RETRY_SECONDS
         self._next = now
+
+
+def _guess_progress(response: GroupHeartbeatResponse) -> int:
+    """Older brokers report no progress, but they shorten the heartbeat interval while a change is pending."""
+    if response.heartbeat_ms == _PENDING_HEARTBEAT_MS:
+        return AWAITING_RELEASE
+    return ASSIGNED if response.assigned or response.heartbeat_ms > _PENDING_HEARTBEAT_MS else AWAITING_RELEASE

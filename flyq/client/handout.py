@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from flyq.client.partition_state import PartitionState
 from flyq.client.records import ConsumerRecord
@@ -42,12 +42,13 @@ class Chunk:
 class _Start:
     """Where a partition stood before a call took something from it."""
 
-    __slots__ = ("moves", "position", "state")
+    __slots__ = ("moves", "position", "state", "topic_id")
 
     def __init__(self, state: PartitionState) -> None:
         self.state = state
         self.position = state.position
         self.moves = state.moves
+        self.topic_id = state.topic_id
 
 
 class Gathered:
@@ -65,6 +66,8 @@ class Gathered:
         state = chunk.state
         tp = state.tp
         start = self._starts.get(tp)
+        if start is not None and start.state is not state:
+            self.drop(tp)  # read under an earlier assignment
         if start is None or start.state is not state or start.moves != state.moves:
             self._starts[tp] = _Start(state)
         records = chunk.take(limit)
@@ -78,6 +81,12 @@ class Gathered:
         """The user has gone elsewhere: what comes from before that is not handed out."""
         self._starts.pop(tp, None)
         self.count -= len(self.records.pop(tp, ()))
+
+    def drop_stale(self, assigned: Mapping[TopicPartition, PartitionState]) -> None:
+        """Drop the records of partitions that have been unassigned or recreated since they were read."""
+        for tp, start in list(self._starts.items()):
+            if assigned.get(tp) is not start.state or start.topic_id != start.state.topic_id:
+                self.drop(tp)
 
     def starts(self) -> Iterator[tuple[PartitionState, int]]:
         """Partitions that nobody has moved since, and where to go back to. What came before a move stays taken:

@@ -72,6 +72,8 @@ class Holding:
             self._sent_elsewhere(self.state)
             self._resume()
             self.begins_at(self.state.moved_to)
+            if self.done is not None and self.done.offset in self.state.empty:
+                self.done = OffsetAndMetadata(self.state.empty.stop, self.done.metadata)
 
     def _sent_elsewhere(self, state: PartitionState) -> None:
         if state.anew and state.moved_to >= 0:
@@ -142,6 +144,15 @@ class Holdings:
         """It is read from now on."""
         holding.tp, holding.state = tp, state
         self.by_tp[tp] = holding
+
+    def recreated(self, state: PartitionState) -> None:
+        """Start over in a manually assigned partition whose topic has a new id."""
+        if (old := self.of(state)) is not None:
+            self.remove([old], lost=False)
+            new = Holding((state.topic_id, state.tp.partition), 0)
+            new.ready = True
+            self.add(new)
+            self.place(new, state.tp, state)
 
     def matching(self, serials: Mapping[PartitionKey, int]) -> list[Holding]:
         """Those of exactly these adoptions."""

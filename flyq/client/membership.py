@@ -59,7 +59,14 @@ class Left(NamedTuple):
     """It is out of the group."""
 
 
-Event: TypeAlias = Given | Asked | Taken | Joined | Trouble | Left
+class Progress(NamedTuple):
+    """The coordinator's `progress` in assigning the partitions of these topics."""
+
+    topics: frozenset[str]
+    progress: int
+
+
+Event: TypeAlias = Progress | Given | Asked | Taken | Joined | Trouble | Left
 
 
 class Stamp(NamedTuple):
@@ -97,6 +104,7 @@ class Membership:
         self._serials: dict[PartitionKey, int] = {}
         self._joined: bytes | None = None
         self._left = False
+        self._progress: tuple[frozenset[str], int] | None = None
         self._trouble: type[FlyqError] | None = None
         self._busy_since: float | None = clock()
         self._idle_at = float("-inf")
@@ -147,6 +155,7 @@ class Membership:
     def subscribe(self, topics: Iterable[str]) -> None:
         """Other topics."""
         with self._lock:
+            self._progress = None
             self._member.subscribe(list(topics), self._clock())
         self.kick()
 
@@ -248,6 +257,9 @@ class Membership:
         if self._member.state is State.MEMBER and self._joined != self._member.member_id:
             self._joined = self._member.member_id
             news.insert(0, Joined(self._joined))
+        if self._member.progress is not None and self._member.progress != self._progress:
+            self._progress = self._member.progress
+            news.append(Progress(*self._progress))
         if self._member.state is State.LEFT and not self._left:
             self._left = True
             news.append(Left())

@@ -34,7 +34,7 @@ class PartitionState:
     `anew`: it was sent there because its offset was not in the log; who keeps offsets takes it back."""
 
     __slots__ = (
-        "anew", "attempts", "buffered", "error", "fetch_from", "generation", "high_watermark", "in_flight",
+        "anew", "attempts", "buffered", "empty", "error", "fetch_from", "generation", "high_watermark", "in_flight",
         "last_epoch", "log_start", "moved_to", "moves", "paused", "position", "ready", "reset", "retry_at", "skip_to",
         "topic_id", "tp", "trouble",
     )  # fmt: skip
@@ -45,6 +45,8 @@ class PartitionState:
         self.position = -1
         self.moved_to = -1
         self.anew = False
+        self.empty = range(0)
+        """The offsets after the last decoded record that compaction has left without records."""
         self.fetch_from = -1
         self.last_epoch = -1
         self.reset: Reset | None = None
@@ -65,6 +67,7 @@ class PartitionState:
     def move(self, offset: int) -> None:
         """Go on at `offset`: what was received, asked for or wrong before does not count any more."""
         self.moves += 1
+        self.empty = range(0)
         self.position = self.moved_to = offset
         self.read_again()
 

@@ -8,22 +8,25 @@ is lost is dropped at once: commits for it would be refused.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Iterable
+from collections.abc import Collection, Coroutine, Iterable, Mapping
 from typing import Any
 
 from flyq.client import listener as listeners
+from flyq.client import start_offsets
 from flyq.client.cluster import Cluster
 from flyq.client.committer import Committer
 from flyq.client.events import log
 from flyq.client.fetcher import Fetcher
 from flyq.client.group_member import PartitionKey
-from flyq.client.group_offsets import as_offset, fetch_committed
+from flyq.client.group_offsets import fetch_committed
 from flyq.client.holdings import Holding, Holdings
-from flyq.client.membership import Asked, Event, Given, Joined, Left, Membership, Taken, Trouble
+from flyq.client.membership import Asked, Event, Given, Joined, Left, Membership, Progress, Taken, Trouble
+from flyq.client.metadata import TopicView
 from flyq.client.partition_state import POLICY, Reset
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
+from flyq.protocol.group_messages import ASSIGNED, ASSIGNING
 from flyq.protocol.messages import AT_EARLIEST
 from flyq.protocol.offset_messages import CommittedPartition
 
@@ -44,13 +47,19 @@ class Rebalance:
         committer: Committer,
         listener: Any,
     ) -> None:
-        self.topics: dict[str, int] = {}
-        """Topics of the subscription, and how many partitions each had when this consumer first saw it."""
+        self.topics: dict[str, TopicView] = {}
+        """The subscribed topics, as they were when this consumer subscribed."""
+        self.stores_start = False
+        self.listening = asyncio.Event()
+        """Set once the listener may be called."""
         self.commits_itself = group.enable_auto_commit
         self.refused: FlyqError | None = None
         self.joined = False
         self.left = asyncio.Event()
-        self.first_answer = asyncio.Event()
+        self._progress = ASSIGNING
+        self._troubled = False
+        self._seeks: dict[PartitionKey, int] = {}
+        self._unstored: set[Holding] = set()
         self._cluster = cluster
         self._fetcher = fetcher
         self._policy = POLICY[settings.auto_offset_reset]
@@ -63,6 +72,45 @@ class Rebalance:
         self._pulse = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
 
+    # -- first assignment ------------------------------------------------------------------------------------
+
+    def subscribed(self, topics: dict[str, TopicView]) -> None:
+        """Begin waiting for the first assignment of a subscription."""
+        self.topics = topics
+        self._progress = ASSIGNING
+
+    @property
+    def is_started(self) -> bool:
+        """Whether `start` can return: the free partitions are in place, or the coordinator is unavailable."""
+        return self._troubled or (self._progress != ASSIGNING and not self._unplaced() and not self._unstored)
+
+    def expected(self) -> dict[TopicPartition, PartitionKey]:
+        """Return the partitions that may still arrive as part of the first assignment."""
+        unplaced = self._unplaced()
+        if self._progress == ASSIGNED and not unplaced:
+            return {}
+        return {
+            tp: (view.topic_id, number)
+            for name, view in self.topics.items()
+            for number in range(len(view.partitions))
+            if (tp := TopicPartition(name, number)) not in self._holdings.by_tp
+            and (self._progress != ASSIGNED or (view.topic_id, number) in unplaced)
+        }
+
+    def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
+        """Start the `expected` partitions at these offsets."""
+        self._seeks = {key: offsets[tp] for tp, key in self.expected().items() if tp in offsets}
+
+    def _unplaced(self) -> set[PartitionKey]:
+        return {key for key, holding in self._holdings.by_key.items() if holding.tp is None}
+
+    def _progressed(self, event: Progress) -> None:
+        if self._progress == ASSIGNED or event.topics != self.topics.keys():
+            return
+        self._progress = event.progress
+        if event.progress == ASSIGNED:
+            self._seeks = {key: self._seeks[key] for key in self._unplaced() & self._seeks.keys()}
+
     # -- news ------------------------------------------------------------------------------------------------
 
     def heard(self, events: list[Event]) -> None:
@@ -74,17 +122,19 @@ class Rebalance:
                 self._asked(self._holdings.matching(event.partitions))
             elif isinstance(event, Taken):
                 self._taken(self._holdings.matching(event.partitions), event.reason)
+            elif isinstance(event, Progress):
+                self._progressed(event)
             elif isinstance(event, Joined):
                 self.joined, self.refused = True, None
                 self._emit("group_joined", f"joined as {event.member.hex()}", member=event.member.hex())
             elif isinstance(event, Trouble):
+                self._troubled = True
                 if event.for_good:
                     self.refused = event.error
                 self._emit("group_trouble", event.error.message, error=type(event.error).__name__)
             elif isinstance(event, Left):
                 self.left.set()
                 self._emit("group_left", "left the group")
-            self.first_answer.set()
         self.settle()
 
     def settle(self) -> None:
@@ -173,10 +223,11 @@ class Rebalance:
     ) -> None:
         for holding in new:
             tp = TopicPartition(names[holding.key], holding.key[1])
-            entry = found.get(holding.key)
-            holding.begin_at(as_offset(entry), entry.index if entry is not None else 0)
-            self._read(holding, tp)
-        self._fetcher.changed()
+            self._read(holding, tp, found[holding.key])
+        if self.stores_start and (unstored := [h for h in new if found[h.key].offset < 0]):
+            self._unstored.update(unstored)
+            self.spawn(self._store_start(unstored))
+        self.settle()
         if not new:
             return
         names_of = [h.tp for h in new if h.tp is not None]
@@ -187,24 +238,42 @@ class Rebalance:
             holding.ready = True
         self.settle()
 
-    def _read(self, holding: Holding, tp: TopicPartition) -> None:
-        """Partitions that a topic got while this consumer was there are read from their start: nothing in them was
-        missed yet."""
+    async def _store_start(self, waiting: list[Holding]) -> None:
+        """Store the start offsets that could not be stored when the consumer subscribed."""
+        while waiting:
+            offsets = {h: h.state.moved_to for h in waiting if h.state is not None and h.state.reset is None}
+            if not offsets:
+                await self._fetcher.wait(None)
+                continue
+            known = {h.key: offset for h, offset in offsets.items() if offset >= 0}
+            if not await start_offsets.store(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
+                await self.commit_due(offsets)  # older brokers refuse start offsets once a group has members
+            waiting = [holding for holding in waiting if holding not in offsets]
+            self._unstored -= offsets.keys()
+            self.settle()
+
+    def _read(self, holding: Holding, tp: TopicPartition, entry: CommittedPartition) -> None:
+        """Begin fetching. A partition newer than the subscription starts at its beginning, also on older brokers."""
         state = self._fetcher.state
         chosen = {other: s.topic_id for other, s in state.partitions.items() if other != tp}
         state.assign(chosen.items(), None)  # a partition of the same name may be left of a topic that is gone
-        is_new = tp.partition >= self.topics.get(tp.topic, 0)
+        first = self.topics.get(tp.topic)
+        is_new = first is not None and (first.topic_id != holding.key[0] or tp.partition >= len(first.partitions))
         chosen[tp] = holding.key[0]
         state.assign(chosen.items(), Reset(AT_EARLIEST) if is_new else self._policy)
         reading = state.partitions[tp]
-        if holding.committed is not None:
-            state.move(reading, holding.committed.offset)
         self._holdings.place(holding, tp, reading)
+        start_offsets.set_position(state, holding, entry)
+        if (offset := self._seeks.pop(holding.key, None)) is not None:
+            state.move(reading, offset)
+            holding.moved(offset)
 
     # -- asked back, and lost --------------------------------------------------------------------------------
 
-    def _unread(self, gone: Iterable[Holding]) -> None:
+    def _unread(self, gone: list[Holding]) -> None:
         """Hand nothing more out of these."""
+        for holding in gone:
+            self._seeks.pop(holding.key, None)
         states = {h.state for h in gone if h.state is not None}
         left = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
         self._fetcher.state.assign(left.items(), None)
@@ -268,6 +337,7 @@ class Rebalance:
         if self._listener is None:
             return
         async with self._one_at_a_time:
+            await self.listening.wait()
             try:
                 await listeners.call(self._listener, name, [h.tp for h in holdings if h.tp is not None])
             except Exception:
@@ -283,7 +353,7 @@ class Rebalance:
             holding.revoked = True
         try:
             async with asyncio.timeout_at(deadline):
-                if placed:
+                if placed and self.listening.is_set():
                     await self._tell("on_partitions_revoked", placed)
                 await self.commit_due()
         except TimeoutError:

@@ -102,7 +102,9 @@ class _Look:
             return  # the answer was full: its turn comes
         self.progress = True
         waiting, behind = _first(tp, data, offset)
-        if waiting is not None or behind <= offset:
+        if waiting is None and behind >= result.high_watermark:  # compaction has removed all the rest
+            self._done(tp, msgspec.structs.replace(known, lag=0))
+        elif waiting is not None or behind <= offset:
             self._done(tp, msgspec.structs.replace(known, waiting_ms=waiting))
         self._at[tp] = behind
 

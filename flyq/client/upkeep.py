@@ -36,6 +36,7 @@ class Upkeep:
         self.pinned = False
         """A group gives partitions of one topic id, and takes them back when the topic is gone: a topic that was made
         again is another one."""
+        self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
         self._policy = policy
@@ -135,6 +136,7 @@ class Upkeep:
             elif view.topic_id != state.topic_id and not self.pinned:
                 state.topic_id = view.topic_id
                 state.high_watermark = -1
+                self.on_recreated(state)
                 if state.reset is not None:
                     self.state.look_up(state, state.reset)  # in the new one
                 elif self._policy is None:
@@ -143,7 +145,7 @@ class Upkeep:
                         f"{state.tp.topic} was deleted and made again; its offsets start anew: seek to one"
                     )
                 else:
-                    self.reset(state, self._policy, f"{state.tp}: the topic was deleted and made again")
+                    self.reset(state, Reset(AT_EARLIEST), f"{state.tp}: the topic was deleted and made again")
 
     def _grow(self) -> None:
         """Partitions that a topic got later are read from their start: nothing in them was missed yet."""

@@ -168,7 +168,7 @@ class RestGroups:
             if written is not None:
                 return lag, max(0.0, (self._wall_ms() - written) / 1000), ""
             if offset >= result.high_watermark:
-                return lag, 0.0, ""
+                return 0, 0.0, ""  # compaction has removed all the rest
         return lag, None, "too many batches without records behind the committed offset"
 
 

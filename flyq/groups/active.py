@@ -16,6 +16,7 @@ from flyq.metadata.group_image import GroupState, MemberState, PartitionKey
 from flyq.metadata.image import MetadataImage
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
+from flyq.protocol.group_messages import ASSIGNED, ASSIGNING, AWAITING_RELEASE
 
 GATHER_SECONDS = 0.05
 """Changes of members are gathered for so long before the target is computed anew."""
@@ -89,6 +90,13 @@ class ActiveGroup:
         """Will it be told something else soon?"""
         wanted = self.wanted(member)
         return self.dirty_at is not None or len(wanted) != len(member.assigned) or bool(wanted - member.assigned.keys())
+
+    def progress(self, member: MemberState) -> int:
+        """Return how far the member is from having its target assignment."""
+        missing = self.wanted(member) - member.assigned.keys()
+        if self.dirty_at is not None or any(key not in self.state.owners for key in missing):
+            return ASSIGNING
+        return AWAITING_RELEASE if missing else ASSIGNED
 
     # -- steps ----------------------------------------------------------------------------------------------
 

@@ -262,6 +262,7 @@ class CoordinatorCore:
         response = GroupHeartbeatResponse(
             epoch=state.epoch, assigned=sorted(told), session_ms=state.session_ms, heartbeat_ms=interval
         )
+        response.progress = group.progress(state)
         self._reply(token, request, response)
 
     def _answer_waiting(self, live: Live, error: FlyqError) -> None:

@@ -24,7 +24,7 @@ def expired(
     above `retention_ms`. Looks at every group without members: call it every minute or so."""
     by_retention: dict[int, list[tuple[bytes, int, int]]] = {}
     for group_id, group in partition.groups.items():
-        if not len(group.members):
+        if not len(group.members) or len(group.deleted_topics):
             keep = int(group.configs.get(RETENTION_MS, retention_ms))
             by_retention.setdefault(keep, []).extend(_old(group_id, group, wall_ms - keep))
     for keep, entries in sorted(by_retention.items()):
@@ -42,7 +42,9 @@ def expired(
 
 
 def _old(group_id: bytes, group: GroupState, before_ms: int) -> Iterator[tuple[bytes, int, int]]:
-    if group.emptied_ms >= before_ms:
+    for topic_id in group.expired_topics(before_ms):
+        yield group_id, topic_id, 0
+    if len(group.members) or group.emptied_ms >= before_ms:
         return
     for (topic_id, number), entry in group.offsets.items():
         if entry.time_ms < before_ms:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from flyq.metadata.group_image import (
+    DELETED_TOPIC_COST,
     GroupState,
     MemberState,
     OffsetEntry,
@@ -79,7 +80,7 @@ def _cost(group_id: bytes, group: GroupState | None) -> int:
 
 
 class GroupDraft:
-    """One group. It is there when it has members or offsets."""
+    """One group. It exists while it has members, offsets or deleted topics."""
 
     def __init__(self, group_id: bytes, before: GroupState | None, partition: PartitionDraft) -> None:
         self.group_id = group_id
@@ -90,6 +91,7 @@ class GroupDraft:
         self._offsets: dict[PartitionKey, OffsetEntry | None] = {}
         self._owners: dict[PartitionKey, bytes | None] = {}
         self._instances: dict[bytes, bytes | None] = {}
+        self._deleted_topics = self._base.deleted_topics
         self.member_count = len(self._base.members)
         self.configs = self._base.configs
         self._emptied_ms = self._base.emptied_ms
@@ -181,12 +183,19 @@ class GroupDraft:
             self._offsets[key] = None
             self._partition.written.append(WrittenOffset(self.group_id, *key, None, max(time_ms, before.time_ms)))
 
+    def set_deleted_topic(self, name: str, deleted: tuple[int, int] | None) -> None:
+        """Remember the (topic id, time of deletion) of a topic that the group consumed. None forgets it."""
+        before = len(self._deleted_topics)
+        self._deleted_topics = self._deleted_topics.changed({name: deleted})
+        self._partition.grown += DELETED_TOPIC_COST * (len(self._deleted_topics) - before)
+
     # -- outcome --------------------------------------------------------------------------------------------
 
     def after(self) -> GroupState | None:
         """The group as it is now; the one before when nothing has changed, None when it has vanished (O4)."""
         base = self._base
-        if not self._members and not self._offsets and self.configs is base.configs:
+        unchanged = self.configs is base.configs and self._deleted_topics is base.deleted_topics
+        if unchanged and not self._members and not self._offsets:
             return self.before
         after = GroupState(
             base.members.changed(self._members),
@@ -195,5 +204,6 @@ class GroupDraft:
             base.instances.changed(self._instances),
             self.configs,
             self._emptied_ms,
+            self._deleted_topics,
         )
-        return after if len(after.members) or len(after.offsets) else None
+        return after if len(after.members) or len(after.offsets) or len(after.deleted_topics) else None

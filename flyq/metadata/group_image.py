@@ -17,6 +17,12 @@ from flyq.metadata.tombstones import NO_TOMBSTONES, Tombstones
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
+START_OFFSETS_LEVEL = 4
+"""The feature level from which groups get start offsets for new partitions and remember deleted topics."""
+
+DELETED_TOPIC_COST = 320
+"""Bytes counted for a deleted topic's name: no more than the one offset that it replaces."""
+
 PartitionKey: TypeAlias = tuple[int, int]
 """(topic id, partition): a plain tuple, which the garbage collector leaves alone."""
 
@@ -56,12 +62,14 @@ NO_MEMBERS: Buckets[bytes, MemberState] = Buckets()
 NO_NAMES: Buckets[bytes, bytes] = Buckets()
 NO_OWNERS: Buckets[PartitionKey, bytes] = Buckets()
 NO_OFFSETS: Buckets[PartitionKey, OffsetEntry] = Buckets()
+NO_DELETED_TOPICS: Buckets[str, tuple[int, int]] = Buckets()
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 
 
 class GroupState(msgspec.Struct, frozen=True):
     """One group. `owners` is `assigned` of all members the other way round, `instances` static members by their name.
-    `emptied_ms`: when the last member went; 0 = there never was one."""
+    `emptied_ms`: when the last member went; 0 = there never was one. `deleted_topics`: name -> (topic id, time of
+    deletion) of the topics that the group consumed and that have not been recreated."""
 
     members: Buckets[bytes, MemberState] = NO_MEMBERS
     offsets: Buckets[PartitionKey, OffsetEntry] = NO_OFFSETS
@@ -69,6 +77,19 @@ class GroupState(msgspec.Struct, frozen=True):
     instances: Buckets[bytes, bytes] = NO_NAMES
     configs: Mapping[str, str] = NO_CONFIGS
     emptied_ms: int = 0
+    deleted_topics: Buckets[str, tuple[int, int]] = NO_DELETED_TOPICS
+
+    def subscribes_to(self, topic: str) -> bool:
+        """Whether any member subscribes to the topic."""
+        return any(topic in member.topics for member in self.members.values())
+
+    def expired_topics(self, before_ms: int) -> dict[int, str]:
+        """Return the deleted topics, by id, that no member has needed since `before_ms`."""
+        return {
+            topic_id: name
+            for name, (topic_id, time_ms) in self.deleted_topics.items()
+            if max(time_ms, self.emptied_ms) < before_ms and not self.subscribes_to(name)
+        }
 
 
 class OffsetsPartition(msgspec.Struct, frozen=True):
@@ -96,7 +117,7 @@ class GroupsImage(msgspec.Struct, frozen=True):
         return self.partitions[crc32(group) % len(self.partitions)]
 
     def group(self, group: bytes) -> GroupState | None:
-        """The group, if it has members or offsets."""
+        """The group, if it has members, offsets or deleted topics."""
         return self.partition_of(group).groups.get(group)
 
     def with_partitions(self, changed: Mapping[int, OffsetsPartition]) -> GroupsImage:
@@ -124,4 +145,5 @@ def group_cost(group_id: bytes, group: GroupState) -> int:
 def whole_cost(group_id: bytes, group: GroupState) -> int:
     """The group with all that it has."""
     members = sum(member_cost(member) for member in group.members.values())
-    return group_cost(group_id, group) + members + sum(entry_cost(entry) for entry in group.offsets.values())
+    offsets = sum(entry_cost(entry) for entry in group.offsets.values())
+    return group_cost(group_id, group) + members + offsets + DELETED_TOPIC_COST * len(group.deleted_topics)

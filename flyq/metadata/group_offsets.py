@@ -13,10 +13,9 @@ from flyq.metadata.group_commands import (
     ResetOffsets,
 )
 from flyq.metadata.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.group_image import OffsetEntry
+from flyq.metadata.group_image import START_OFFSETS_LEVEL, OffsetEntry, OffsetsPartition
 from flyq.metadata.group_membership import coordinated, groups_of
 from flyq.metadata.image import MetadataImage
-from flyq.metadata.records import Record
 from flyq.metadata.reply import Reply
 from flyq.model.errors import (
     OK_CODE,
@@ -31,7 +30,7 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
-from flyq.model.ids import PartitionId
+from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.names import group_text
 
@@ -65,7 +64,7 @@ def _commit(
     code = _missing(image, key) or (
         _refused_member(group, commit, key)
         if wanted.previous is None
-        else _refused_stranger(group, wanted.previous, there)
+        else _refused_nonmember(image, group, commit, wanted.previous, current)
     )
     if code != OK_CODE:
         return code, there
@@ -101,6 +100,19 @@ def _refused_member(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> 
     if since is None:
         return NotOwner.code
     return OK_CODE if since <= commit.epoch <= member.epoch else StaleMemberEpoch.code
+
+
+def _refused_nonmember(
+    image: MetadataImage, group: GroupDraft, commit: Commit, previous: int, current: OffsetEntry | None
+) -> int:
+    """A start offset never replaces an entry, and never makes a first commit fail."""
+    there = current.index if current is not None else 0
+    if image.feature_level >= START_OFFSETS_LEVEL:
+        if commit.member == START_MEMBER:
+            return OK_CODE if current is None else OffsetConflict.code
+        if previous == 0 and current is not None and current.member == START_MEMBER:
+            there = 0
+    return _refused_stranger(group, previous, there)
 
 
 def _refused_stranger(group: GroupDraft, previous: int, there: int) -> int:
@@ -158,6 +170,8 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
     group = _without_members(draft, command.group)
     if group.before is None:
         raise UnknownGroup(f"there is no group {group_text(command.group):.300}")
+    for name in group.before.deleted_topics:
+        group.set_deleted_topic(name, None)
     keys = group.all_keys()
     for key in keys:
         group.erase(key, command.time_ms)
@@ -182,6 +196,7 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
             continue
         group.erase(key, command.time_ms)
         expired += 1
+    _expire_deleted_topics(partition, draft, command)
     below = min(command.tombstones_below, partition.next_offset)
     oldest = next(iter(partition.tombstones), None)
     if oldest is None or oldest.log_offset >= below:
@@ -189,17 +204,11 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
     return draft.record(below), Reply({"expired": expired})
 
 
-def forget_topic(image: MetadataImage, index: int, topic_id: int, time_ms: int) -> tuple[Record, ...]:
-    """M7: group offsets of a deleted topic go with it. The one change that looks at every group."""
-    records: list[Record] = []
-    for partition in image.groups.partitions if image.groups is not None else ():
-        draft = PartitionDraft(partition, index)
-        touched = sorted(
-            group_id for group_id, group in partition.groups.items() if any(key[0] == topic_id for key in group.offsets)
-        )
-        for group_id in touched:
-            group = draft.group(group_id)
-            for key in sorted(group.keys_of_topic(topic_id)):
-                group.erase(key, time_ms)
-        records += draft.record()
-    return tuple(records)
+def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
+    """An entry names a deleted topic by its former id."""
+    named = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
+    for group_id in sorted({group_id for group_id, _ in named}):
+        group = partition.groups.get(group_id)
+        for topic_id, name in group.expired_topics(command.before_ms).items() if group is not None else ():
+            if (group_id, topic_id) in named:
+                draft.group(group_id).set_deleted_topic(name, None)

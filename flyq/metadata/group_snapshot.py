@@ -3,7 +3,8 @@
 groups    = [topic_id, [partition ...]]
 partition = [coordinator or null, leader_epoch, next_offset, [[leader_epoch, first offset] ...], [group ...],
              [tombstone ...]]
-group     = [id, emptied_ms, configs, [member ...], [entry ...]]
+group     = [id, emptied_ms, configs, [member ...], [entry ...], [deleted ...] if there are any (feature level 4)]
+deleted   = [topic name, topic_id, time_ms]
 member    = [id, epoch, [[topic_id, partition, since] ...], [topic ...], rebalance_timeout_ms, session_ms,
              instance or null, client_id, host, away]
 entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, member, seq, index, log_offset]
@@ -20,6 +21,7 @@ import msgspec
 from flyq.metadata.buckets import Buckets
 from flyq.metadata.group_image import (
     NO_CONFIGS,
+    NO_DELETED_TOPICS,
     NO_MEMBERS,
     NO_NAMES,
     NO_OFFSETS,
@@ -62,6 +64,7 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     configs: dict[str, str]
     members: list[MemberRow]
     offsets: list[EntryRow]
+    deleted_topics: list[tuple[str, int, int]] = []
 
 
 class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -122,7 +125,9 @@ def _group_fields(group_id: bytes, group: GroupState) -> list[Any]:
         (*key, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index, e.log_offset)
         for key, e in sorted(group.offsets.items(), key=_first)
     ]
-    return [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
+    fields = [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
+    deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
+    return [*fields, deleted] if deleted else fields
 
 
 def groups_from(row: GroupsRow) -> GroupsImage:
@@ -188,7 +193,8 @@ def _group(row: GroupRow) -> GroupState:
         (found[0], found[1]): OffsetEntry(*found[2:6], ids.setdefault(found[6], found[6]), *found[7:])
         for found in row.offsets
     }
-    if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not (members or offsets):
+    deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
+    if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not (members or offsets or deleted):
         raise CorruptState("the metadata snapshot names a member or an offset twice, or has an empty group")
     return GroupState(
         Buckets(members.items()) if members else NO_MEMBERS,
@@ -197,4 +203,5 @@ def _group(row: GroupRow) -> GroupState:
         Buckets(instances.items()) if instances else NO_NAMES,
         row.configs or NO_CONFIGS,
         row.emptied_ms,
+        Buckets(deleted.items()) if deleted else NO_DELETED_TOPICS,
     )

@@ -10,7 +10,7 @@ from flyq.metadata.commands import AddPartitions, AlterTopicConfigs, CreateTopic
 from flyq.metadata.configs import altered_configs, checked_configs
 from flyq.metadata.decision import Decision, changed_partitions, settle_at
 from flyq.metadata.group_image import OFFSETS_TOPIC
-from flyq.metadata.group_offsets import forget_topic
+from flyq.metadata.group_topics import partitions_added, topic_created, topic_deleted
 from flyq.metadata.image import MetadataImage, PartitionState, TopicState, min_insync_of
 from flyq.metadata.placement import place, place_behind
 from flyq.metadata.records import ConfigsChanged, PartitionsAdded, Record, TopicCreated, TopicDeleted
@@ -49,12 +49,13 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     ring = list(image.brokers.values())
     replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(shell, partitions=_new_partitions(image, shell, 0, replicas))
-    return (TopicCreated(topic),), Reply({"topic_id": index, "partitions": command.partitions})
+    offsets = topic_created(image, index, topic)
+    return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
     topic = _changeable(image, command.topic_id)
-    offsets = forget_topic(image, index, topic.topic_id, command.time_ms)
+    offsets = topic_deleted(image, index, topic, command.time_ms)
     return (TopicDeleted(topic.topic_id), *offsets), Reply({"topic_id": topic.topic_id})
 
 
@@ -90,7 +91,8 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
     first = place_behind(brokers, topic.partitions[-1].replicas[0], image.partition_count)
     replicas = place(brokers, first, command.count_total - count, topic.replication_factor)
     partitions = _new_partitions(image, topic, count, replicas)
-    return (PartitionsAdded(topic.topic_id, partitions),), Reply({"partitions": command.count_total})
+    offsets = partitions_added(image, index, topic, command.count_total)
+    return (PartitionsAdded(topic.topic_id, partitions), *offsets), Reply({"partitions": command.count_total})
 
 
 def _new_partitions(

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+START_MEMBER = b"flyq-start"
+"""The reserved member id under which a group's start offsets are stored."""
+
 
 class TopicPartition(NamedTuple):
     """A partition as users name it: topic name and number (from 0)."""

@@ -18,6 +18,9 @@ from flyq.protocol.messages import Epoch, Id, Message, Millis, Name, Number, Res
 JOIN, LEAVE, LEAVE_STATIC = 0, -1, -2
 """Member epochs that ask for something."""
 
+ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
+"""A member's `progress`: more partitions may follow shortly; the rest is still owned by other members; it has all."""
+
 GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
@@ -50,3 +53,4 @@ class GroupHeartbeatResponse(Result):
     assigned: Partitions = field(default_factory=list)
     session_ms: Millis = 0
     heartbeat_ms: Millis = 0
+    progress: int = 0

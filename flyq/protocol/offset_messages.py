@@ -90,13 +90,14 @@ class OffsetFetchRequest(Message):
 
 
 class CommittedPartition(PartitionResult):
-    """`offset` -1 = nothing is committed."""
+    """`offset` -1 = nothing is committed. `initial`: it is the group's start offset, not a consumer's commit."""
 
     offset: int = NO_OFFSET
     leader_epoch: Epoch = -1
     metadata: bytes = b""
     time_ms: int = 0
     index: Id = 0
+    initial: bool = False
 
 
 class OffsetFetchResponse(Message):

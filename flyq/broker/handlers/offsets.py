@@ -8,10 +8,12 @@ from functools import partial
 from typing import cast
 
 from flyq.broker.handlers.groups import GroupsDoor
+from flyq.broker.proposer import Proposer
 from flyq.broker.services import Services
 from flyq.groups.commits import Done
 from flyq.metadata.group_commands import Commit, CommittedOffset
-from flyq.metadata.group_image import NO_OFFSETS, OffsetEntry, PartitionKey
+from flyq.metadata.group_image import NO_OFFSETS, START_OFFSETS_LEVEL, OffsetEntry, PartitionKey
+from flyq.model.ids import START_MEMBER
 from flyq.protocol.codec import error_fields
 from flyq.protocol.offset_messages import (
     CommittedPartition,
@@ -30,17 +32,21 @@ class OffsetCommitHandler:
     def __init__(self, services: Services, door: GroupsDoor) -> None:
         self._services = services
         self._door = door
+        self._proposer = Proposer(services)
 
     def __call__(self, request: Request) -> Awaitable[Reply]:
         """One result a partition. Raises what concerns all: `OutcomeUnknown` (retry with the same epoch and seq),
         `BrokerBusy`, `InvalidRequest`, `NotAvailable`."""
         message = cast(OffsetCommitRequest, request.message)
-        if self._services.image().groups is None:
+        if self._services.image().groups is None or message.member == START_MEMBER:
             return self._first(message)
         return self._commit(message)
 
     async def _first(self, message: OffsetCommitRequest) -> Reply:
-        await self._door.groups()
+        group = (await self._door.groups()).group(message.group)
+        if message.member == START_MEMBER and group is not None and len(group.members):
+            deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+            await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)
         return await self._commit(message)
 
     def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply]:
@@ -93,4 +99,5 @@ def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartitio
     if entry is not None:
         found.offset, found.leader_epoch, found.metadata = entry.offset, entry.leader_epoch, entry.metadata
         found.time_ms, found.index = entry.time_ms, entry.index
+        found.initial = entry.member == START_MEMBER
     return found

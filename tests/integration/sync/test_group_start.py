@@ -1,0 +1,158 @@
+"""Where a group with default settings starts, on a real broker: nothing written after it subscribed is skipped."""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Any
+
+import pytest
+
+from flyq import TopicPartition, sync
+from tests.integration.sync.conftest import Program
+
+
+def write(address: str, topic: str, partitions: int, value: bytes) -> None:
+    """Write one record to each partition."""
+    with sync.connect(address) as client, client.producer() as producer:
+        for partition in range(partitions):
+            producer.send_and_wait(topic, value, key=b"k", headers=[("h", b"v")], partition=partition)
+
+
+def read(consumer: sync.Consumer, count: int) -> list[bytes | None]:
+    values: list[bytes | None] = []
+    deadline = time.monotonic() + 20
+    while len(values) < count and time.monotonic() < deadline:
+        values += [record.value for records in consumer.getmany(timeout_ms=100).values() for record in records]
+    return values
+
+
+def lag(client: sync.Client, group: str) -> int:
+    return sum(each.records for each in client.admin.group_lag(group).values())
+
+
+def change(client: sync.Client, topic: str, how: str, partitions: int = 3) -> None:
+    if how == "grow":
+        client.admin.create_partitions(topic, partitions)
+    else:
+        client.admin.delete_topics([topic])
+        client.admin.create_topics({topic: {"num_partitions": partitions}})
+
+
+@pytest.mark.parametrize("how", ["grow", "recreate"])
+def test_topic_changes_while_the_worker_is_down(client: sync.Client, address: str, topic: str, how: str) -> None:
+    write(address, topic, 1, b"before")
+    with client.consumer(topic, group_id=topic):
+        pass
+    change(client, topic, how)
+    write(address, topic, 3, b"after")
+    assert lag(client, topic) == 3
+    with client.consumer(topic, group_id=topic) as consumer:
+        assert read(consumer, 3) == [b"after"] * 3
+    assert lag(client, topic) == 0
+
+
+@pytest.mark.parametrize("kind", ["member", "assigned", "no group"])
+def test_topic_is_recreated_while_the_worker_is_up(client: sync.Client, address: str, topic: str, kind: str) -> None:
+    tp = TopicPartition(topic, 0)
+    group = None if kind == "no group" else topic
+    topics, partitions = ([topic], []) if kind == "member" else ([], [tp])
+    for _ in range(3):
+        write(address, topic, 1, b"before")
+    with client.consumer(*topics, partitions=partitions, group_id=group) as consumer:
+        change(client, topic, "recreate", 1)
+        write(address, topic, 1, b"after")
+        deadline = time.monotonic() + 20
+        while kind != "member" and not client.events.counts["offset_reset"] and time.monotonic() < deadline:
+            time.sleep(0.01)  # without membership, reading a topic that is known as deleted raises
+        assert read(consumer, 1) == [b"after"]
+    if group is not None:
+        assert client.admin.group_offsets(group)[tp].offset == 1
+
+
+@pytest.mark.parametrize("auto_commit", [True, False])
+def test_worker_is_killed_before_its_first_commit(
+    client: sync.Client, address: str, topic: str, program: Program, auto_commit: bool
+) -> None:
+    write(address, topic, 1, b"before")
+    worker = program(
+        "import flyq.sync\n"
+        f"with flyq.sync.connect(address).consumer(argv[0], group_id=argv[0], enable_auto_commit={auto_commit}):\n"
+        "    print('entered', flush=True)\n"
+        "    input()\n",
+        topic,
+    )
+    assert worker.stdout.readline() == "entered\n"
+    worker.kill()
+    write(address, topic, 1, b"after")
+    assert lag(client, topic) == 1
+    # Without membership, so as not to wait for the dead member's session.
+    with client.consumer(partitions=[TopicPartition(topic, 0)], group_id=topic, enable_auto_commit=False) as consumer:
+        assert read(consumer, 1) == [b"after"]
+
+
+def test_a_start_offset_is_not_a_commit(client: sync.Client, address: str, topic: str) -> None:
+    write(address, topic, 1, b"before")
+    settings: dict[str, Any] = {"group_id": topic, "enable_auto_commit": False}
+    with client.consumer(topic, **settings) as consumer:
+        assert consumer.committed() == {TopicPartition(topic, 0): None}
+    with client.consumer(topic, auto_offset_reset="earliest", **settings) as consumer:
+        assert read(consumer, 1) == [b"before"]
+
+
+def test_a_new_partition_has_lost_its_first_records(client: sync.Client, address: str, topic: str) -> None:
+    with client.consumer(topic, group_id=topic):
+        pass
+    change(client, topic, "recreate", 1)
+    write(address, topic, 1, b"deleted")
+    write(address, topic, 1, b"kept")
+    client.admin.delete_records({TopicPartition(topic, 0): 1})
+    with client.consumer(topic, group_id=topic) as consumer:
+        assert read(consumer, 1) == [b"kept"]
+
+
+def test_subscribe_fixes_the_starting_point(client: sync.Client, address: str, topic: str) -> None:
+    other = f"{topic}-other"
+    client.admin.create_topics([other])
+    write(address, other, 1, b"before")
+    with client.consumer(topic, group_id=topic) as consumer:
+        consumer.subscribe(topic, other)
+        write(address, other, 1, b"after")
+        assert read(consumer, 1) == [b"after"]
+
+
+def test_positions_can_be_used_right_after_entering(client: sync.Client, address: str, topic: str) -> None:
+    tp = TopicPartition(topic, 0)
+    write(address, topic, 1, b"before")
+    with client.consumer(topic, group_id=topic) as consumer:
+        assert consumer.assignment == {tp}
+        assert consumer.position(tp) == 1
+        consumer.seek_to_beginning()
+        assert read(consumer, 1) == [b"before"]
+
+
+def test_a_seek_covers_partitions_that_are_still_to_be_released(client: sync.Client, address: str, topic: str) -> None:
+    change(client, topic, "grow", 2)
+    write(address, topic, 2, b"before")
+    release = threading.Event()
+
+    class Slow:
+        def on_partitions_revoked(self, partitions: list[TopicPartition]) -> None:
+            release.wait(20)
+
+    with client.consumer(topic, group_id=topic, listener=Slow()), client.consumer(topic, group_id=topic) as second:
+        assert not second.assignment
+        second.seek_to_beginning()
+        release.set()
+        assert read(second, 1) == [b"before"]
+
+
+def test_a_listener_can_use_the_consumer_being_entered(client: sync.Client, address: str, topic: str) -> None:
+    write(address, topic, 1, b"before")
+
+    class Rewind:
+        def on_partitions_assigned(self, partitions: list[TopicPartition]) -> None:
+            consumer.seek_to_beginning(*partitions)
+
+    with client.consumer(topic, group_id=topic, listener=Rewind()) as consumer:
+        assert read(consumer, 1) == [b"before"]
