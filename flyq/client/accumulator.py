@@ -434,6 +434,11 @@ class Accumulator:
         self._settle(queue)
         return lost
 
+    def drop_waiting(self, error: FlyqError) -> list[Batch]:
+        """Fail the batches of every partition that has no request in flight."""
+        waiting = [queue for queue in self._active if not queue.in_flight]
+        return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
+
     def refuse(self, error: FlyqError) -> list[Batch]:
         """There is no identity to be had: fail what waits for one."""
         waiting = [queue for queue in self._active if self.sequencer is not None and self.sequencer.blocked(queue)]

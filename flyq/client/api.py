@@ -96,6 +96,8 @@ class Client:
 
     async def aclose(self) -> None:
         """Close consumers, deliver what producers hold, close the connections: each within `close_timeout_ms`."""
+        if self._cluster is not None:
+            self._cluster.check_loop()
         self._closed = True
         try:
             await asyncio.gather(*(consumer.aclose() for consumer in self._consumers))
@@ -227,6 +229,7 @@ class Client:
             raise ClientClosed("the client is closed")
         if self._cluster is None:
             raise UsageError("the client is not started; use it in `async with`, or await start()")
+        self._cluster.check_loop()
         return self._cluster
 
     async def _open(self, address: Address) -> Connection:

@@ -14,6 +14,7 @@ from operator import sub
 
 import msgspec
 
+from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
@@ -43,11 +44,12 @@ class Batch:
 
     __slots__ = (
         "_run_starts", "_run_timestamps", "alone", "attempts", "base_offset", "count", "deadline", "done", "error",
-        "explicit", "headers", "identity", "keys", "moved", "partition", "ready_at", "sealed", "sequence", "size",
-        "timestamp", "topic", "unknown", "values", "waiters",
+        "explicit", "headers", "identity", "keys", "loop", "moved", "partition", "ready_at", "sealed", "sequence",
+        "size", "timestamp", "topic", "unknown", "values", "waiters",
     )  # fmt: skip
 
     def __init__(self, topic: str, partition: int, ready_at: float, deadline: float) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()
         self.topic = topic
         self.partition = partition
         self.ready_at = ready_at
@@ -235,6 +237,8 @@ def _unraised(error: FlyqError) -> FlyqError:
 
 def wait_for(batch: Batch) -> Generator[object, None, None]:
     """Wait until the batch tells its waiters. A future per waiter: one that is cancelled takes no other along."""
+    if batch.loop is not None:
+        check_loop(batch.loop)
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def wake() -> None:

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from flyq.client.backoff import Backoff
 from flyq.client.bootstrap import Address
 from flyq.client.connection import Connection, Connector
+from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
 from flyq.client.in_turn import AllFailed, Answered, answers_of, first_of
 from flyq.client.leader_watch import LeaderWatch
@@ -72,6 +73,8 @@ class Cluster:
         self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
         self.spare_identities: list[Identity] = []
         """Left by closed producers for the next ones."""
+        self.on_replaced: set[Callable[[FlyqError], None]] = set()
+        """Called whenever another cluster is found in place of this one."""
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
         self._links: dict[int, _Link] = {}
@@ -124,9 +127,15 @@ class Cluster:
             task.exception()  # looked at, so that asyncio does not complain when nobody awaits it
 
     def check_open(self) -> None:
-        """Raise `ClientClosed` after `aclose`."""
+        """Raise `ClientClosed` after `aclose`, and `UsageError` in another event loop."""
         if self._closed:
             raise ClientClosed("the client is closed")
+        check_loop(self._loop)
+
+    def check_loop(self) -> None:
+        """Raise `UsageError` if the client is open and the caller runs in another event loop."""
+        if not self._closed:
+            check_loop(self._loop)
 
     # -- connections --------------------------------------------------------------------------------------
 
@@ -196,11 +205,25 @@ class Cluster:
             message = "no broker answered; tried " + "; ".join(dict.fromkeys(tried))
             self.events.emit("unreachable", message, quiet=self._unreachable)
             self._unreachable = True
+            if self._is_replaced(failed.errors):
+                replaced = BrokerUnreachable(
+                    "the cluster was replaced: " + "; ".join(dict.fromkeys(tried)),
+                    {"tried": tried[:50], "cluster_replaced": True},
+                )
+                for listener in list(self.on_replaced):
+                    listener(replaced)
+                raise replaced from None
             raise BrokerUnreachable(
                 f"{message}. Is the broker running, and is this its client port (default 7171)?", {"tried": tried[:50]}
             ) from None
         self._unreachable = False
         return found
+
+    def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
+        """Whether another cluster has all bootstrap addresses or most broker addresses. Fewer may be address reuse."""
+        foreign = {error.details.get("foreign_address") for error in errors}
+        known = {str(Address(at.host, at.port)) for at in self.cache.brokers.values()}
+        return foreign.issuperset(map(str, self._bootstrap)) or 2 * len(foreign & known) > len(known)
 
     def _ways(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
         """To any broker, in the order in which they are tried."""
@@ -249,7 +272,8 @@ class Cluster:
             if self.cache.cluster_id and hello.cluster_id != self.cache.cluster_id:
                 raise BrokerUnreachable(
                     f"{address}: belongs to cluster {hello.cluster_id}, this client to {self.cache.cluster_id}; "
-                    "make a new client to use another cluster"
+                    "make a new client to use another cluster",
+                    {"foreign_address": str(address)},
                 )
             if broker_id is not None and hello.broker_id != broker_id:
                 raise BrokerUnreachable(
@@ -331,7 +355,7 @@ class Cluster:
             except FlyqError as error:
                 tries += 1
                 delay = self.backoff.delay(tries)
-                if not error.retriable or self._loop.time() + delay >= deadline:
+                if not error.retriable or "cluster_replaced" in error.details or self._loop.time() + delay >= deadline:
                     raise
             await asyncio.sleep(delay)
 
@@ -349,6 +373,7 @@ class Cluster:
 
     async def topic(self, name: str, *, timeout: float | None = None) -> TopicView:
         """A topic from the cache, or asked for. Raises `UnknownTopic` and what else the broker says of it."""
+        self.check_loop()
         view = self.cache.topics.get(name)
         if view is not None:
             return view

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from threading import get_ident
 from types import TracebackType
 from typing import Any
 
@@ -17,6 +18,7 @@ from flyq.client.accumulator import Accumulator, check_timestamp
 from flyq.client.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.breath import Breath
 from flyq.client.cluster import Cluster
+from flyq.client.event_loop import LoopOwner, check_loop
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.queues import Span, TopicQueues
 from flyq.client.records import RecordMetadata
@@ -71,6 +73,7 @@ class Producer:
             PARTITIONERS.get(settings.partitioner)
         self._sender = Sender(cluster, self._machine, settings, self._finished)
         self._loop = asyncio.get_running_loop()
+        self._owner = LoopOwner()
         self._time = self._loop.time
         self._topics = self._sender.topics.open
         self._unrouted = Unrouted(
@@ -104,6 +107,8 @@ class Producer:
     ) -> Delivery:
         """Take a record without waiting. Raises `BufferFull` when there is no room, `InvalidRecord`,
         `RecordTooLarge`, `UsageError`, `ClientClosed`; a later failure is the delivery's."""
+        if (get_ident() != self._owner.thread or not self._loop.is_running()) and not self._closing:
+            self._owner.check()
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
         queues = self._topics.get(topic)
         if queues is None:
@@ -154,6 +159,7 @@ class Producer:
 
     async def _recheck(self, topic: str) -> None:
         """Wait for recent metadata before a record is refused."""
+        check_loop(self._loop)
         if self._sender.topics.cached(topic) is not None and not (task := self._sender.topics.recheck(topic)).done():
             await asyncio.wait([task], timeout=self.settings.delivery_timeout_ms / 1000)
 
@@ -242,6 +248,7 @@ class Producer:
             records = list(records)
         if self._closing:
             raise ClientClosed("the producer is closed")
+        check_loop(self._loop)
         queues = self._topics.get(topic) or await self._queues(topic)
         queues.users += 1
         try:
@@ -368,6 +375,7 @@ class Producer:
         """Wait until the buffer has room for `size` bytes; first come, first served. Raises `ClientClosed`."""
         if self._closing:
             raise ClientClosed("the producer is closed")
+        check_loop(self._loop)
         size = min(size, self._machine.buffer_memory)
         if not self._waiting and self._machine.has_room(size):
             return
@@ -396,6 +404,8 @@ class Producer:
     async def flush(self, timeout_ms: int | None = None) -> None:
         """Wait until all that was taken before is delivered or has failed. Raises `DeliveryTimeout` when that takes
         longer than `timeout_ms`; everything goes on being delivered then."""
+        if not self._has_ended:
+            check_loop(self._loop)
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 await self._unrouted.drain()
@@ -411,6 +421,9 @@ class Producer:
         """Deliver what was taken and close, within `timeout_ms` (default: the client's `close_timeout_ms`). What is
         not acknowledged by then fails with `ClientClosed`, and so does everything that still waits for room. Whoever
         calls again waits for the same end; a cancelled call does not keep it from going on."""
+        if self._has_ended:
+            return
+        check_loop(self._loop)
         if self._end is None:
             self._closing = True
             self._topics = {}

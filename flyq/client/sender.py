@@ -65,6 +65,7 @@ class Sender:
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.Handle | None = None
         self._stopped = False
+        cluster.on_replaced.add(self._cluster_replaced)
 
     # -- when ---------------------------------------------------------------------------------------------
 
@@ -94,6 +95,7 @@ class Sender:
     def stop(self, error: FlyqError) -> None:
         """Send nothing more; all that is not done fails."""
         self._stopped = True
+        self._cluster.on_replaced.discard(self._cluster_replaced)
         self.topics.stop()
         self._failover.stop()
         if self._identity is not None:
@@ -147,6 +149,10 @@ class Sender:
             self._report(self._machine.refuse(error))
             self._on_done()
         self._pump()
+
+    def _cluster_replaced(self, error: FlyqError) -> None:
+        self._report(self._machine.drop_waiting(error))
+        self._on_done()
 
     def _abort_late(self, now: float) -> None:
         """A connection that leaves a request without an answer for that long is not trusted with more."""

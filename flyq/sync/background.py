@@ -18,6 +18,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.call import Call
+from flyq.sync.child_exit import at_child_exit
 from flyq.sync.deadline import timeout
 from flyq.sync.executor import DaemonExecutor
 
@@ -60,7 +61,7 @@ class Background:
         if self.forked:
             raise ClientForked(
                 "this client was connected before the process forked, and its connections are the parent's; make a "
-                "client of its own in the child (a client that was never used before the fork needs nothing)"
+                "client of its own in the child (a client or producer that was not used before the fork works as it is)"
             )
         if _get_running_loop() is not None:
             refuse_in_loop()
@@ -140,6 +141,7 @@ def current() -> Background:
     with _starting:
         if _current is None:
             _current = Background()
+            at_child_exit(_at_exit)
         if _current.stopped:
             raise ClientClosed("the interpreter is ending")
         return _current
@@ -154,7 +156,7 @@ def refuse_in_loop() -> None:
 
 
 def _at_exit() -> None:
-    if _current is not None and _get_running_loop() is None:
+    if _current is not None and not _current.stopped and _get_running_loop() is None:
         _current.shut_down()
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from flyq.client import api
 from flyq.client.events import Notifier, OnState
+from flyq.client.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ClientSettings
 from flyq.model.errors import ClientClosed
@@ -38,6 +39,7 @@ class Client:
         self._make = make
         self._inner = make()
         self._background: Background | None = None
+        self._in_child: Client | None = None
         self._end: Ending | None = None
         self._starting = threading.Lock()
         self._closed = False
@@ -60,7 +62,7 @@ class Client:
     @property
     def events(self) -> Notifier:
         """What has happened, counted by kind."""
-        return self._inner.events
+        return (self._in_child or self)._inner.events
 
     def start(self) -> None:
         """Reach the cluster, unless that is done. The first use does it, too; a failed attempt may be repeated. Raises
@@ -93,12 +95,16 @@ class Client:
             return self._background
 
     def close(self) -> None:
-        """Close consumers, deliver what producers hold, close the connections: each within `close_timeout_ms`. Of a
-        parent's client nothing is closed in a forked child."""
+        """Close consumers, deliver what producers hold, close the connections: each within `close_timeout_ms`. A
+        forked child closes only the connections that it opened."""
         background = self._background
         if background is None:
             self._closed = True
-        elif not background.forked and self._end is not None:
+        elif background.forked:
+            self._closed = True
+            if self._in_child is not None:
+                self._in_child.close()
+        elif self._end is not None:
             background.run(self._end.finish)
             self._closed = True
 
@@ -123,9 +129,8 @@ class Client:
         partitioner: str = "",
     ) -> Producer:
         """A producer; docs/client.md explains the settings. Raises `UsageError` for values that make no sense."""
-        background = self._connected()
-        inner = background.do(
-            self._inner.producer,
+        make = partial(
+            api.Client.producer,
             acks=acks,
             enable_idempotence=enable_idempotence,
             linger_ms=linger_ms,
@@ -137,10 +142,23 @@ class Client:
             delivery_timeout_ms=delivery_timeout_ms,
             partitioner=partitioner,
         )
+        return Producer(self, make)
+
+    def _open_producer(self, make: Callable[[api.Client], AsyncProducer]) -> tuple[AsyncProducer, Inbox]:
+        background = self._connected()
+        inner = background.do(make, self._inner)
         inbox = Inbox(background, inner, self.settings.close_timeout_ms)
         assert self._end is not None
         self._end.add(inbox)
-        return Producer(self, background, inner, inbox)
+        return inner, inbox
+
+    def _for_child(self) -> Client:
+        """Return the client that inherited producers use in this forked process. The caller holds `_starting`."""
+        if self._closed:
+            raise ClientClosed("the client is closed")
+        if self._in_child is None:
+            self._in_child = Client(self._make)
+        return self._in_child
 
     def consumer(
         self,
@@ -287,6 +305,7 @@ def _after_fork() -> None:
     """In the child: whoever held a lock is not here."""
     for client in list(_clients):
         client._starting = threading.Lock()
+        client._in_child = None
 
 
 if hasattr(os, "register_at_fork"):

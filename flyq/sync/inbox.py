@@ -32,6 +32,7 @@ class Inbox:
         self.lock = threading.Lock()
         self.waiting_bytes = 0
         self.closed = False
+        self.used = False
         self._producer = producer
         self._close_timeout_ms = close_timeout_ms
         self._most = producer.settings.buffer_memory
@@ -52,6 +53,7 @@ class Inbox:
         with self.lock:
             if self.closed:
                 raise ClientClosed("the producer is closed")
+            self.used = True
             self._entries.append(delivery)
             self.waiting_bytes += delivery._size
             if self._awake:

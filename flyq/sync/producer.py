@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING
 
 from flyq.client.accumulator import check_timestamp
+from flyq.client.api import Client as AsyncClient
 from flyq.client.batch import EMPTY_SIZE
 from flyq.client.producer import Producer as AsyncProducer
 from flyq.client.records import RecordMetadata
@@ -18,10 +19,8 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.records.builder import record_size
 from flyq.records.message import Headers, Message, own_headers
-from flyq.sync.background import Background
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery
-from flyq.sync.inbox import Inbox
 
 if TYPE_CHECKING:
     from flyq.sync.client import Client
@@ -31,13 +30,26 @@ _wall_ms = SystemClock().wall_ms
 
 class Producer:
     """Made by `client.producer(...)`; a context manager. Its methods may be called from many threads. Records of a
-    partition are written in the order of the calls of each thread."""
+    partition are written in the order of the calls of each thread. One that has sent nothing may be used in forked
+    children."""
 
-    def __init__(self, client: Client, background: Background, inner: AsyncProducer, inbox: Inbox) -> None:
+    def __init__(self, client: Client, make: Callable[[AsyncClient], AsyncProducer]) -> None:
         self._client = client  # as long as one of its producers is held, nobody has let go of it
-        self._background = background
-        self._inner = inner
-        self._inbox = inbox
+        self._make = make
+        self._inner, self._inbox = client._open_producer(make)
+        self._background = self._inbox.background
+
+    def _reopen(self) -> None:
+        """Connect again in a forked child. Raises `ClientForked` if the parent has sent records with this producer."""
+        with self._client._starting:
+            if not self._background.forked:
+                return  # another thread was first
+            if self._inbox.used:
+                self._background.check()
+            if self._inbox.closed:
+                raise ClientClosed("the producer is closed")
+            self._inner, self._inbox = self._client._for_child()._open_producer(self._make)
+            self._background = self._inbox.background  # last: other threads read it without the lock
 
     @property
     def settings(self) -> ProducerSettings:
@@ -45,6 +57,8 @@ class Producer:
         return self._inner.settings
 
     def __enter__(self) -> Producer:
+        if self._background.forked:
+            self._reopen()
         self._background.check()
         return self
 
@@ -68,7 +82,7 @@ class Producer:
         """Take a record without waiting. Raises `BufferFull` when there is no room, `InvalidRecord`,
         `ClientClosed`; a later failure is the delivery's, `RecordTooLarge` and an impossible partition too."""
         if self._background.forked:
-            self._background.check()
+            self._reopen()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         if not self._inbox.has_room(delivery._size):
             raise BufferFull(
@@ -90,6 +104,8 @@ class Producer:
     ) -> Delivery:
         """Take a record, waiting for nothing but room in the buffer. Raises as `send_nowait` but for `BufferFull`. A
         call that ends with `TimeoutError` has not taken the record, nor has one that Ctrl-C ends while it waits."""
+        if self._background.forked:
+            self._reopen()
         self._background.check()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         waits = not self._inbox.has_room(delivery._size)
@@ -110,6 +126,8 @@ class Producer:
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. Raises what the delivery fails with. An interrupted call
         may have sent the record."""
+        if self._background.forked:
+            self._reopen()
         self._background.check()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         done = threading.Lock()
@@ -155,6 +173,7 @@ class Producer:
             return await self._inner.send_many(topic, records, partition=partition)
 
         self._check_open()
+        self._inbox.used = True
         return self._background.run(send)
 
     # -- room, flush, close -------------------------------------------------------------------------------
@@ -172,6 +191,8 @@ class Producer:
     def flush(self, timeout_ms: int | None = None) -> None:
         """Wait until all that was taken before is delivered or has failed. Raises `DeliveryTimeout` when that takes
         longer than `timeout_ms`; everything goes on being delivered then."""
+        if self._background.forked and not self._inbox.used:
+            return
         self._background.run(self._flush, timeout_ms)
 
     async def _flush(self, timeout_ms: int | None) -> None:
@@ -190,10 +211,14 @@ class Producer:
         """Deliver what was taken and close, within `timeout_ms` (default: the client's `close_timeout_ms`). What is
         not acknowledged by then fails with `ClientClosed`, and so does everything that still waits for room. Of a
         parent's producer nothing is closed in a forked child."""
-        if not self._background.forked and not self._inbox.has_ended:
+        if self._background.forked:
+            self._inbox.closed = True
+        elif not self._inbox.has_ended:
             self._background.run(self._inbox.finish, timeout_ms)
 
     def _check_open(self) -> None:
+        if self._background.forked:
+            self._reopen()
         self._background.check()
         if self._inbox.closed:
             raise ClientClosed("the producer is closed")

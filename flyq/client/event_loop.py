@@ -1,0 +1,54 @@
+"""Detects use of the asyncio client outside its event loop, which would hang or lose records."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+import weakref
+
+from flyq.model.errors import UsageError
+
+_ADVICE = "create a client for each event loop and process, or use flyq.sync from threads"
+
+
+def check_loop(owner: asyncio.AbstractEventLoop) -> None:
+    """Raise `UsageError` if the caller runs in an event loop other than `owner`."""
+    running = asyncio._get_running_loop()
+    if running is not owner and running is not None:
+        raise UsageError(f"this client was started in another event loop; {_ADVICE}")
+
+
+class LoopOwner:
+    """The loop and thread that an object belongs to.
+
+    `check` costs a system call on Python 3.11. Code that runs for every record may skip it while the loop is running
+    and the current thread is `thread`.
+    """
+
+    def __init__(self) -> None:
+        self.thread: int | None = threading.get_ident()
+        self._loop = asyncio.get_running_loop()
+        _owners.add(self)
+
+    def check(self) -> None:
+        """Raise `UsageError` unless the caller runs in the loop, or between two runs of it."""
+        check_loop(self._loop)
+        if asyncio._get_running_loop() is self._loop:
+            self.thread = threading.get_ident()
+        elif self._loop.is_closed():
+            raise UsageError(f"this client's event loop is closed; {_ADVICE}")
+        elif self._loop.is_running() or self.thread is None:
+            raise UsageError(f"this client's event loop belongs to another thread or process; {_ADVICE}")
+
+
+_owners: weakref.WeakSet[LoopOwner] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    for owner in _owners:
+        owner.thread = None
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,56 @@
+"""Exit handlers for `multiprocessing` children started by fork or forkserver, which skip inherited `atexit` ones."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable
+
+_PRIORITY = -1000
+"""Finalizers run from high to low priority; the application's may still send records."""
+
+
+def at_child_exit(handler: Callable[[], None]) -> None:
+    """If this process is such a child, call `handler` once its target and its non-daemon threads have ended."""
+    if "multiprocessing.util" not in sys.modules:
+        return
+    from multiprocessing import get_start_method, parent_process, util
+
+    def register(_: object = None) -> None:
+        if parent_process() is None or get_start_method(allow_none=True) == "spawn":
+            return
+        if util.is_exiting():
+            _start_waiter(handler)
+        else:
+            util.Finalize(None, _finalize, (handler,), exitpriority=_PRIORITY)
+
+    register()
+    # A forkserver child imports the main module first, and clears the finalizers afterwards.
+    util.register_after_fork(handler, register)
+
+
+def _other_threads() -> list[threading.Thread]:
+    current = threading.current_thread()
+    return [
+        thread for thread in threading.enumerate() if thread is not current and not thread.daemon and thread.is_alive()
+    ]
+
+
+def _finalize(handler: Callable[[], None]) -> None:
+    if _other_threads():
+        _start_waiter(handler)
+    else:
+        handler()
+
+
+def _start_waiter(handler: Callable[[], None]) -> None:
+    """Wait in a new thread, because others, such as pool workers, end only after the main thread does."""
+    if any(thread.name == "flyq-exit" for thread in threading.enumerate()):
+        return  # two waiters would wait for each other
+
+    def wait() -> None:
+        while threads := _other_threads():
+            threads[0].join()
+        handler()
+
+    threading.Thread(target=wait, name="flyq-exit", daemon=False).start()
