@@ -186,7 +186,7 @@ class Broker:
             core.registry,
             core.facts,
             core.metrics,
-            names=names,
+            names=[*names, *self._config.listen.names],
             counts=GatewayCounts(limits.max_connections),
             request_timeout=limits.hello_timeout_ms / 1000,
             clock=self._clock,

@@ -22,6 +22,7 @@ from flyq.app.config_values import (
     certificate_rules,
     choice,
     duration,
+    host_names,
     integer,
     is_loopback,
     size,
@@ -69,6 +70,7 @@ class ListenSection(msgspec.Struct, frozen=True):
     client_authority: str = ""
     principals: tuple[str, ...] = ("CN=*",)
     session_ms: int = 3_600_000
+    names: tuple[str, ...] = ()
 
 
 class LimitsSection(msgspec.Struct, frozen=True):
@@ -176,6 +178,7 @@ KEYS: dict[str, Key] = {
     "listen.host": Key(bind_host, "address to listen on"),
     "listen.port": Key(_PORT, "port for clients; 0 = any free one"),
     "listen.advertise": Key(address, "host:port told to clients; empty = the address that they connected to"),
+    "listen.names": Key(host_names, "host names that clients may use, in addition to those in the certificate"),
     "listen.insecure": Key(boolean, "allow plain text on an address that other machines can reach"),
     "listen.certificate": Key(text(), "file of the certificate that clients are shown (PEM); empty = plain text"),
     "listen.key": Key(text(), "file of its private key (PEM)"),

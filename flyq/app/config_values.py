@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ from flyq.model.units import parse_duration_ms, parse_size
 from flyq.security.principal_rules import parse_rule
 
 Parser = Callable[[object], Any]
+_HOST_NAME = re.compile(r"(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 
 
 class Key(NamedTuple):
@@ -153,6 +155,23 @@ def certificate_rules(value: object) -> tuple[str, ...]:
     for entry in value:
         parse_rule(entry)
     return tuple(value)
+
+
+def host_names(value: object) -> tuple[str, ...]:
+    """Parse host names and IP addresses from a list or from comma-separated text."""
+    entries = [value] if isinstance(value, str) else value
+    if not isinstance(entries, list | tuple) or not all(isinstance(entry, str) for entry in entries):
+        raise ConfigError(f"must be a list of host names, not {str(value)[:100]!r}")
+    return tuple(_host_name(name.strip()) for name in ",".join(entries).split(",") if name.strip())
+
+
+def _host_name(given: str) -> str:
+    with contextlib.suppress(ValueError):
+        return str(ipaddress.ip_address(given.strip("[]")))
+    name = given.lower().removesuffix(".")
+    if len(name) > 253 or not _HOST_NAME.fullmatch(name):
+        raise ConfigError(f"{given[:100]!r} is not a host name or IP address; use ASCII, without a scheme or port")
+    return name
 
 
 def topic_default(key: str) -> Parser:

@@ -20,7 +20,7 @@ import msgspec
 
 from flyq.app.config import DEFAULT_PORT
 from flyq.app.config_cluster import PEER_PORT, RAFT_PORT, Member, check_membership, parse_member
-from flyq.app.config_values import is_loopback
+from flyq.app.config_values import host_names, is_loopback
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import write_private
 from flyq.model.errors import FlyqError, StorageFailed, UsageError
@@ -102,7 +102,11 @@ def make_plan(
     by_id = {broker.member.broker_id: broker.member for broker in found}
     if len(by_id) != len(found):
         raise UsageError("a broker's id is given twice")
-    plan = Plan(cluster_id or secrets.token_hex(8), found, peer_tls, security, tuple(names))
+    try:
+        names = host_names(list(names))
+    except FlyqError as error:
+        raise UsageError(f"--name: {error.message}") from None
+    plan = Plan(cluster_id or secrets.token_hex(8), found, peer_tls, security, names)
     if found:
         check_membership(found[0].member.broker_id, plan.cluster_id, by_id)
     else:
@@ -191,6 +195,8 @@ def configuration(plan: Plan, broker: NewBroker) -> bytes:
         listen |= {"certificate": "node.pem", "key": "node.key"}
     elif open_to_others:
         listen["insecure"] = True
+    if plan.names and not plan.security:  # otherwise the certificate lists them
+        listen["names"] = plan.names
     return _toml(
         {
             "broker": me,
