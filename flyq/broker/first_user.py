@@ -18,6 +18,7 @@ from flyq.metadata.machine import Outcome
 from flyq.metadata.security_commands import SECURITY_LEVEL, Scram, SwitchSecurity
 from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, OutcomeUnknown
 from flyq.model.limits import KIB
+from flyq.model.text import decode_text
 from flyq.security.verifier import read_verifier
 
 _log = logging.getLogger("flyq.broker")
@@ -32,8 +33,9 @@ async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSyste
     if not path or _is_set(control_plane):
         return ""
     try:
-        name, credential = read_verifier((await asyncio.to_thread(fs.read_bytes, path, limit=KIB)).decode("ascii"))
-    except (OSError, UnicodeDecodeError) as error:
+        data = await asyncio.to_thread(fs.read_bytes, path, limit=KIB)
+        name, credential = read_verifier(decode_text(data, "the file").strip())
+    except OSError as error:
         raise ConfigError(f"{path}, the cluster's first user, cannot be read: {error}") from None
     except FlyqError as error:
         raise ConfigError(f"{path}: {error.message}") from None

@@ -138,6 +138,8 @@ def _row(row: dict[str, str], line: int) -> FileOffset:
 
 
 def _checked(group: str | None, entry: _Entry) -> FileOffset:
+    if not entry.topic:
+        raise UsageError("the topic is empty")
     metadata = id_bytes(entry.metadata)
     if len(metadata) > MAX_OFFSET_METADATA:
         raise UsageError(f"the metadata of {entry.topic}-{entry.partition} has more than {MAX_OFFSET_METADATA} bytes")

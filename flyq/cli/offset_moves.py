@@ -211,7 +211,7 @@ def _show_counts(one: GroupPlan) -> None:
     shifts = [move.after - move.before for move in one.moves if move.before is not None]
     skipped, repeated = sum(max(0, shift) for shift in shifts), sum(max(0, -shift) for shift in shifts)
     lag = sum(move.lag for move in one.moves)
-    note(f"{id_text(one.group)}: {skipped:,} records to skip, {repeated:,} to read again; the lag becomes {lag:,}")
+    note(f"{id_text(one.group)}: {skipped:,} records to skip, {repeated:,} to read again; {lag:,} left to read")
 
 
 def _show(plans: Sequence[GroupPlan]) -> None:

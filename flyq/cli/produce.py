@@ -17,7 +17,7 @@ from flyq.cli.input import argument_bytes, chunks, open_input
 from flyq.cli.options import progress_option, target_options
 from flyq.cli.output import FORMATS, Column, emit, note
 from flyq.cli.progress import Progress
-from flyq.cli.record_lines import LineParser, LineSplitter, line_parser, parse_header, raw_input_warning
+from flyq.cli.record_lines import LineParser, LineSplitter, input_warning, line_parser, parse_header
 from flyq.cli.root import EXIT_CODES
 from flyq.cli.runtime import Target, run_async
 from flyq.model.errors import (
@@ -230,6 +230,8 @@ async def _send_all(producer: Producer, job: Job, outcome: Outcome) -> None:
             number += 1
             await _send(producer, job, message, number, outcome)
             if number == 1:
+                if 10**9 <= (message.timestamp or 0) < 10**10:
+                    note("flyq: warning: the first timestamp is in 1970; timestamps are milliseconds, not seconds")
                 await producer.flush()
                 if isinstance(outcome.first_error, MetadataError):
                     return
@@ -307,7 +309,7 @@ async def _with_end(source: RawIOBase, *, text: bool) -> AsyncIterator[bytes | N
     transcoder = Utf8Transcoder("the input")
     first = True
     async for data in chunks(source):
-        if first and not text and (warning := raw_input_warning(data)):
+        if first and (warning := input_warning(data, text=text)):
             note(f"flyq: warning: {warning}")
         first = False
         yield transcoder.feed(data) if text else data

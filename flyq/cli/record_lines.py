@@ -103,8 +103,12 @@ def _delimited_parser(typed: bytes, nulled: Callable[[bytes], bytes | None]) -> 
     return parse
 
 
-def raw_input_warning(start: bytes) -> str | None:
-    """A warning if input that is stored byte for byte starts like a Windows text file."""
+def input_warning(start: bytes, *, text: bool) -> str | None:
+    """A warning if the first chunk of the input has line endings or an encoding that would end up in records."""
+    if b"\n" not in start and b"\r" in start.rstrip(b"\r\0"):
+        return "the input has carriage returns but no newline; only a newline ends a record"
+    if text:
+        return None
     if start.startswith(BYTE_ORDER_MARKS):
         return "the input starts with a byte order mark and is stored byte for byte; use --text to decode it"
     if b"\r\n" in start:

@@ -113,7 +113,9 @@ def _schema(rule: str, path: str, content: bytes) -> Validator:
     try:
         schema = jsonschema_rs.validator_for(json.loads(content), retriever=nothing_else, mask="the value")
     except ValueError as error:  # also the library's own
-        raise InvalidConfig(f"{path} is no JSON Schema: {str(error).splitlines()[0]}") from None
+        pointer = "".join(f"/{part}" for part in getattr(error, "instance_path", ()))
+        location = f" (at {pointer})" if pointer else ""
+        raise InvalidConfig(f"{path} is no JSON Schema: {str(error).splitlines()[0]}{location}") from None
 
     def check(topic: str, batch: ProducedBatch) -> None:
         for record in batch.records:

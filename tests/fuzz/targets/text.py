@@ -16,13 +16,15 @@ from flyq.cli.group_names import group_bytes, id_bytes, id_text, member_bytes
 from flyq.cli.offset_files import csv_text, json_document, parse_offsets
 from flyq.cli.offset_spec import parse_offset_spec
 from flyq.cli.offsets_lines import committed_document, decoded
-from flyq.cli.options import parse_configs, parse_numbers
+from flyq.cli.options import parse_configs, parse_numbers, parse_topic_configs
 from flyq.cli.produce import _parse_rate
 from flyq.cli.where import parse_where
 from flyq.client.bootstrap import parse_bootstrap
 from flyq.client.records import ConsumerRecord
 from flyq.gateway.origin import split_host
+from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError
+from flyq.model.topic_config import canonical_config
 from flyq.model.units import parse_duration_ms, parse_size
 from tests.fuzz.target import JSON, Target, text
 
@@ -125,6 +127,11 @@ def _offsets_file(data: bytes) -> None:
         assert sorted(parse_offsets(JSON.dump(json_document(offsets)))) == sorted(offsets)
 
 
+def _config_options(line: str) -> None:
+    normalized = normalize_config(parse_topic_configs(line.split()))
+    assert canonical_config(normalized) == normalized
+
+
 def _id(line: str) -> None:
     data = id_bytes(line)
     assert id_bytes(id_text(data)) == data
@@ -156,6 +163,9 @@ TARGETS = (
     Target("token-line", _token_line, [b"5;a=1,b;key:value"]),
     Target("format", text(_format), [b"%k:%v\\n", b"%t-%p@%o %h %d %s \\x41%%", b"json", b"value"]),
     Target("line-format", text(_line_format), [b"%k:%v,%h %d", b"%v", b"value"]),
+    Target(
+        "config-options", text(_config_options), [b"retention.ms=PT1H segment.bytes=1Gi", b"cleanup.policy=[compact]"]
+    ),
     Target("where", text(parse_where), [b"key=5", b"header.trace=a*", b"json.a.b=x\\*", b"cbor.a=1"]),
     Target(
         "offset-spec",

@@ -42,6 +42,11 @@ def test_line_forms(flyq: Flyq, topic: str) -> None:
     assert records[0]["headers"] == [["h", "1"]]
 
 
+def test_suspicious_input_gets_a_warning(flyq: Flyq, topic: str) -> None:
+    assert "no newline" in flyq("produce", topic, "--text", stdin=b"a\rb\r").err
+    assert "not seconds" in flyq("produce", topic, "-f", "json", '{"value":"x","timestamp":1714564800}').err
+
+
 def test_unknown_json_fields_never_become_tombstones(flyq: Flyq, topic: str) -> None:
     for line in (b'{"id":1}', b"{}", b'{"key":"a","amount":1}', b'{"key":"a","Value":"x"}'):
         done = flyq("produce", topic, "-f", "json", stdin=b"\n" + line)
