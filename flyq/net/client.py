@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from flyq.host.filesystem import Buffer
+from flyq.host.names import HostAddress
 from flyq.model.errors import (
     AuthenticationFailed,
     BrokerUnreachable,
@@ -25,7 +26,7 @@ from flyq.model.errors import (
 from flyq.model.limits import GIB, KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
 from flyq.model.names import terminal_text
 from flyq.net.connection import FrameConnection, shared_receive_buffer
-from flyq.net.dial import dial
+from flyq.net.dial import open_socket, try_addresses
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_answer, decode_error, encode_message, error_of
@@ -92,17 +93,27 @@ class ClientConnection(FrameConnection):
     ) -> ClientConnection:
         """Connect, upgrade and greet within `timeout` seconds. Raises `BrokerUnreachable` (nobody there, or silent),
         `NotUpgraded` (somebody else is there) or `AuthenticationFailed` (the token is not valid)."""
-        connection: ClientConnection | None = None
-        try:
-            async with asyncio.timeout(timeout):
-                connection = await dial(lambda: cls(host, port), host, port, ssl=ssl)
+
+        async def connect(address: HostAddress) -> ClientConnection:
+            _transport, connection = await asyncio.get_running_loop().create_connection(
+                lambda: cls(host, port), sock=await open_socket(address), ssl=ssl, server_hostname=host if ssl else None
+            )
+            try:
                 await connection._upgrade(token)
                 greeting = ApiVersionsRequest(client_id[:255], __version__, forward=False)
                 answer, _ = await connection.start_call(apis.API_VERSIONS, greeting)
-                assert isinstance(answer, ApiVersionsResponse)
-                connection.hello = answer
-                connection._beat()
-                return connection
+            except BaseException as error:
+                connection.abort()
+                if isinstance(error, ConnectionLost) and ssl is None and not connection.hears:
+                    raise ConnectionLost(f"{error.message} without a word: does it speak TLS?") from None
+                raise
+            assert isinstance(answer, ApiVersionsResponse)
+            connection.hello = answer
+            connection._beat()
+            return connection
+
+        try:
+            return await try_addresses(host, port, connect, cls.abort, timeout=timeout)
         except TimeoutError:
             reason = f"no answer within {timeout:g} s"
         except ConnectionRefusedError:
@@ -114,14 +125,7 @@ class ClientConnection(FrameConnection):
         except OSError as error:
             reason = error.strerror or str(error) or "closed by the other side in the middle of the TLS handshake"
         except ConnectionLost as error:
-            silent = ssl is None and connection is not None and not connection.hears
-            reason = f"{error.message}{' without a word: does it speak TLS?' if silent else ''}"
-        except BaseException:
-            if connection is not None:
-                connection.abort()
-            raise
-        if connection is not None:
-            connection.abort()
+            reason = error.message
         raise BrokerUnreachable(f"{_show(host, port)}: {reason}", {"host": host, "port": port})
 
     # -- calls --------------------------------------------------------------------------------------------

@@ -1,38 +1,110 @@
-"""An outgoing connection, by name or address."""
+"""Outgoing connections. The addresses of a host name are tried concurrently, with staggered starts."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
-from ssl import SSLContext
-from typing import TypeVar
+from collections.abc import Callable, Coroutine
+from ssl import SSLError
+from typing import Any, TypeVar
 
 from flyq.host.names import HostAddress, look_up
+from flyq.model.errors import AuthenticationFailed, FlyqError
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
+T = TypeVar("T")
+
+_STAGGER_SECONDS = 0.25
+"""How long an attempt runs before the next address is tried as well."""
 
 
-async def dial(protocol: Callable[[], P], host: str, port: int, *, ssl: SSLContext | None = None) -> P:
-    """`loop.create_connection`, but with `host.names`: the protocol of a connection to the first address of `host` that
-    takes one. Raises `OSError`; it is `ConnectionRefusedError` only when every address refuses."""
-    connected = await _connect(await look_up(host, port))
-    loop = asyncio.get_running_loop()
-    _, made = await loop.create_connection(protocol, sock=connected, ssl=ssl, server_hostname=host if ssl else None)
+async def dial(protocol: Callable[[], P], host: str, port: int, *, timeout: float, first: int = 0) -> P:
+    """Attach `protocol()` to the first TCP connection that `host` accepts. See `try_addresses`."""
+    connected = await try_addresses(host, port, open_socket, socket.socket.close, timeout=timeout, first=first)
+    _, made = await asyncio.get_running_loop().create_connection(protocol, sock=connected)
     return made
 
 
-async def _connect(addresses: list[HostAddress]) -> socket.socket:
-    errors: list[OSError] = []
-    for family, place in addresses:
-        try:
-            return await _connect_one(family, place)
-        except OSError as error:
-            errors.append(error)
-    raise next((error for error in errors if not isinstance(error, ConnectionRefusedError)), errors[0])
+async def try_addresses(
+    host: str,
+    port: int,
+    connect: Callable[[HostAddress], Coroutine[Any, Any, T]],
+    close: Callable[[T], None],
+    *,
+    timeout: float,
+    first: int = 0,
+) -> T:
+    """Try every address of a host until one works.
+
+    Args:
+        host: A name or an IP address.
+        port: The TCP port.
+        connect: Connects to one address. It must release its resources if it fails or is cancelled.
+        close: Closes a connection that is not needed.
+        timeout: Seconds for the lookup and all attempts.
+        first: The index of the address to start with, modulo the number of addresses.
+
+    Returns:
+        The first result of `connect`.
+
+    Raises:
+        TimeoutError: No attempt succeeded in time.
+        ConnectionRefusedError: Every address refused the connection.
+        OSError: The lookup or every attempt failed.
+        FlyqError: Raised by `connect`. `AuthenticationFailed` ends all attempts.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout
+    async with asyncio.timeout_at(deadline):
+        addresses = await look_up(host, port)
+        if len(addresses) == 1:
+            return await connect(addresses[0])
+        first %= len(addresses)
+        stagger = min(_STAGGER_SECONDS, (deadline - loop.time()) / 2 / len(addresses))
+        return await _race(addresses[first:] + addresses[:first], connect, close, stagger)
 
 
-async def _connect_one(family: int, place: tuple[object, ...]) -> socket.socket:
+async def _race(
+    left: list[HostAddress],
+    connect: Callable[[HostAddress], Coroutine[Any, Any, T]],
+    close: Callable[[T], None],
+    stagger: float,
+) -> T:
+    running: list[asyncio.Task[T]] = []
+    errors: list[Exception] = []
+
+    def discard(task: asyncio.Task[T]) -> None:
+        if not task.cancelled() and task.exception() is None:
+            close(task.result())
+
+    try:
+        while left or running:
+            if left:
+                running.append(asyncio.create_task(connect(left.pop(0))))
+            await asyncio.wait(running, timeout=stagger if left else None, return_when=asyncio.FIRST_COMPLETED)
+            for task in [task for task in running if task.done()]:
+                running.remove(task)
+                try:
+                    return task.result()
+                except AuthenticationFailed:
+                    raise
+                except (OSError, FlyqError) as error:
+                    errors.append(error)
+    finally:
+        for task in running:
+            task.cancel()
+            task.add_done_callback(discard)
+    raise min(errors, key=_rank)
+
+
+def _rank(error: Exception) -> tuple[bool, bool]:
+    """Sort key: a response explains more than an unreachable address, and that more than a refusal."""
+    return not isinstance(error, FlyqError | SSLError), isinstance(error, ConnectionRefusedError)
+
+
+async def open_socket(address: HostAddress) -> socket.socket:
+    """Return a non-blocking socket connected to one address. Raises `OSError`."""
+    family, place = address
     made = socket.socket(family, socket.SOCK_STREAM)
     try:
         made.setblocking(False)

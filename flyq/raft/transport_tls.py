@@ -223,21 +223,23 @@ class TlsTransport:
 
     async def _dial_forever(self, peer: int) -> None:
         backoff = MIN_BACKOFF
+        first = 0  # which address of the peer's name is tried first
         while not self._stopped:
             try:
-                if await self._dial(peer):
+                if await self._dial(peer, first):
                     backoff = MIN_BACKOFF
             except RefusedError as error:
+                first += 1  # an address that accepts connections but fails the handshake must not hide the others
                 self._note(error, peer, "dialed")
                 if not error.broke:
                     backoff = REFUSED_BACKOFF if error.refusal is not Refusal.TLS else self._settings.max_backoff
             await asyncio.sleep(backoff * (0.5 + self._rng.random()))
             backoff = min(backoff * 2, self._settings.max_backoff)
 
-    async def _dial(self, peer: int) -> bool:
+    async def _dial(self, peer: int, first: int) -> bool:
         """One link to `peer`, until it ends. False: there was none."""
         link = Link(self._settings, self._tls.client if self._tls is not None else None, server=False)
-        if not await self._connect(peer, link):
+        if not await self._connect(peer, link, first):
             link.abort()
             return False
         try:
@@ -252,11 +254,10 @@ class TlsTransport:
         finally:
             link.abort()
 
-    async def _connect(self, peer: int, protocol: asyncio.BaseProtocol) -> bool:
+    async def _connect(self, peer: int, protocol: asyncio.BaseProtocol, first: int = 0) -> bool:
         """A bare connection; False: there is none."""
         try:
-            async with asyncio.timeout(DIAL_TIMEOUT):
-                await dial(lambda: protocol, *self._peers[peer])
+            await dial(lambda: protocol, *self._peers[peer], timeout=DIAL_TIMEOUT, first=first)
         except ConnectionRefusedError:
             if self._on_refused is not None and peer not in self._links:
                 self._on_refused(peer)
