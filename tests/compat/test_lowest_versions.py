@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from flyq.model.errors import RejectedByValidator
 from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, TIMEOUT, Version
 
@@ -44,6 +45,7 @@ async def test_lowest_versions(tmp_path: Path) -> None:
     await check_standalone(lowest, tmp_path / "standalone")
     install_lowest(lowest, EXTRAS)
     await check_cluster(lowest, tmp_path / "cluster")
+    await check_schema(lowest, tmp_path / "schema")
 
 
 async def check_standalone(version: Version, directory: Path) -> None:
@@ -74,4 +76,21 @@ async def check_cluster(version: Version, directory: Path) -> None:
     async with deploy(version, directory, "cluster") as cluster:
         for action in ("populate", "dump", "resume"):
             await version.run("application", action, directory)
+        await cluster.stop()
+
+
+async def check_schema(version: Version, directory: Path) -> None:
+    async with deploy(version, directory, "standalone") as cluster:
+        node = cluster.nodes[1]
+        await node.stop()
+        (node.folder / "order.json").write_text('{"required": ["id"]}')
+        config = node.folder / "flyq.toml"
+        config.write_text(config.read_text() + '[validation]\nfolder = "."\n')
+        await start(version, node)
+        client = await cluster.client()
+        await client.admin.create_topics({"orders": {"configs": {"validators": "json-schema:order"}}})
+        async with client.producer() as producer:
+            await producer.send_and_wait("orders", b'{"id": 1}')
+            with pytest.raises(RejectedByValidator, match="required"):
+                await producer.send_and_wait("orders", b"{}")
         await cluster.stop()
