@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from concurrent.futures import Executor
 from types import TracebackType
 from typing import Any
 
@@ -163,6 +164,9 @@ class GroupConsumer(Consumer):
         for tp in partitions:
             holding = holdings.by_tp.get(tp)
             if holding is not None and holding.state is not None and holding.state.moved_to >= 0:
+                if self._runner is not None and holding.state.position > holding.state.moved_to:
+                    # `run` read on while other positions were looked up, and now discards those records.
+                    super().seek(tp, holding.state.moved_to)
                 holding.moved(holding.state.moved_to)
                 holdings.in_hand.pop(holding, None)
 
@@ -224,19 +228,40 @@ class GroupConsumer(Consumer):
         dead_letter_topic: str | None = None,
         shutdown_timeout_ms: int = 5_000,
         handle_sigterm: bool = True,
+        executor: Executor | None = None,
     ) -> None:
-        """Call `handler(record)` for every record, `concurrency` of them at once: those of one key (`ordering="key"`)
-        or one partition (`"partition"`) in order, one after the other. Commits every `auto_commit_interval_ms`, never
-        behind a record that is not finished.
+        """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
 
-        A handler that raises is called again as `retry` says; then the record goes to `dead_letter_topic`, or, without
-        one, `run` ends with `HandlerFailed`. It ends with `consumer.aclose()`, with SIGTERM, or by being cancelled:
-        what is under way has `shutdown_timeout_ms` to finish, and is committed. Raises as `getmany`."""
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record does not start before the
+        earlier ones of its key (or partition) are finished, however the run ends.
+
+        Args:
+            handler: A coroutine function or a plain function. Without `executor`, a plain function blocks the event
+                loop and handles one record at a time.
+            concurrency: The maximum number of records in flight.
+            ordering: `"key"` or `"partition"`: which records are handled one at a time, in order.
+            retry: When to call a handler again after it raised. The default is `Retry()`.
+            dead_letter_topic: The topic that receives a record after its last attempt.
+            shutdown_timeout_ms: How long records in flight may take once the run is stopping.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
+            executor: A thread or process pool in which to call a plain function. The caller shuts it down.
+
+        Raises:
+            HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
+            UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            FlyqError: As `getmany`.
+        """
         self._open_fetcher()
         if self._runner is not None:
             raise UsageError("this consumer runs already")
         settings = RunSettings(
-            concurrency, ordering, retry or Retry(), dead_letter_topic, shutdown_timeout_ms / 1000, handle_sigterm
+            concurrency,
+            ordering,
+            retry or Retry(),
+            dead_letter_topic,
+            shutdown_timeout_ms / 1000,
+            handle_sigterm,
+            executor,
         )
         self._life.finish()
         self._runner = Runner(self._cluster, self._life, self._poll, handler, settings)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from concurrent.futures import Executor
 from typing import Any, NoReturn, TypeAlias
 
 from flyq.client.records import ConsumerRecord, OffsetAndMetadata
@@ -11,7 +12,7 @@ from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
 
 Handler: TypeAlias = Callable[[ConsumerRecord], Any]
-"""A coroutine function, or a plain one (which blocks the loop while it runs)."""
+"""A coroutine function, or a plain one (which blocks the event loop unless `run` has an executor)."""
 
 
 class Groupless:
@@ -35,6 +36,7 @@ class Groupless:
         dead_letter_topic: str | None = None,
         shutdown_timeout_ms: int = 5_000,
         handle_sigterm: bool = True,
+        executor: Executor | None = None,
     ) -> None:
         """See `GroupConsumer.run`."""
         _refuse("run")

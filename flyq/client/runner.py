@@ -10,15 +10,19 @@ nothing.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import signal
 import threading
 from collections.abc import Awaitable, Callable, Hashable
+from concurrent.futures import Executor
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from flyq.client import user_code
 from flyq.client.cluster import Cluster
 from flyq.client.dead_letters import DeadLetters
+from flyq.client.events import log
 from flyq.client.gap_free import GapFree
 from flyq.client.group_life import GroupLife
 from flyq.client.groupless import Handler
@@ -30,6 +34,10 @@ from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
 
 _LOOK_AGAIN = 0.05
 _COMMIT_SECONDS = 3.0
+_PLAIN_HANDLER = (
+    "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
+    "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
+)
 
 
 class RunSettings(NamedTuple):
@@ -41,6 +49,7 @@ class RunSettings(NamedTuple):
     dead_letter_topic: str | None
     shutdown_seconds: float
     handle_sigterm: bool
+    executor: Executor | None = None
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -48,6 +57,11 @@ class _Item:
     holding: Holding
     tracker: GapFree
     record: ConsumerRecord
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether its partition was lost, or its position moved, after it was read."""
+        return self.holding.gone or self.tracker is not self.holding.tracker
 
 
 class Runner:
@@ -69,6 +83,12 @@ class Runner:
             raise UsageError(f"retry is a Retry(...), not {settings.retry!r}")
         if settings.shutdown_seconds < 0:
             raise UsageError("shutdown_timeout_ms is at least 0")
+        if settings.executor is not None:
+            if not isinstance(settings.executor, Executor):
+                raise UsageError(f"executor must be a concurrent.futures.Executor, not {settings.executor!r}")
+            if inspect.iscoroutinefunction(handler):
+                raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
+            handler = partial(user_code.call_in, settings.executor, handler)
         self._cluster = cluster
         self._life = life
         self._poll = poll
@@ -86,6 +106,9 @@ class Runner:
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
         self._ending = False
+        self._abandoned: set[tuple[GapFree, Hashable]] = set()
+        """Lanes with a record that will not finish in this run: their later records must not start."""
+        self._warn_if_plain = settings.concurrency > 1
         self._again: asyncio.TimerHandle | None = None
 
     # -- life ------------------------------------------------------------------------------------------------
@@ -107,6 +130,10 @@ class Runner:
             end = self._loop.create_task(self._finish(feeder), name="flyq-run-end")
             try:
                 await asyncio.shield(end)
+            except asyncio.CancelledError:
+                self._abort()  # handlers must not outlive the run: the next one may start the same keys
+                await asyncio.shield(end)
+                raise
             finally:
                 if undo is not None:
                     undo()
@@ -120,7 +147,18 @@ class Runner:
             async with asyncio.timeout_at(deadline):
                 await self._ended.wait()
         except TimeoutError:
+            self._abort()  # the partitions are about to be released
+
+    def _abort(self) -> None:
+        """Cancel the handlers in flight and start no others."""
+        if self._ending:
             return
+        self._ending = True
+        self._stopping.set()
+        if self._again is not None:
+            self._again.cancel()
+        for task in self._tasks:
+            self._loop.call_soon(task.cancel)  # a task cancelled before its first step would skip its cleanup
 
     def _on_sigterm(self) -> Callable[[], None] | None:
         """SIGTERM ends the run, unless the application has a handler of its own. Gives what undoes it."""
@@ -142,11 +180,7 @@ class Runner:
         deadline = self._loop.time() + self._settings.shutdown_seconds
         while self._tasks and (left := deadline - self._loop.time()) > 0:
             await asyncio.wait(self._tasks, timeout=left, return_when=asyncio.FIRST_COMPLETED)
-        self._ending = True
-        if self._again is not None:
-            self._again.cancel()
-        for task in list(self._tasks):
-            task.cancel()
+        self._abort()
         if self._tasks:
             await asyncio.wait(self._tasks)
         try:
@@ -167,6 +201,7 @@ class Runner:
 
     async def _feed(self) -> None:
         """Read while there is room."""
+        await self._dead_letters.check()
         while True:
             left = self._most - self._outstanding()
             if left <= 0:
@@ -188,6 +223,7 @@ class Runner:
         if tracker is None or tracker.last >= records[0].offset:  # the user has sought back
             holding.begins_at(records[0].offset)
             tracker = holding.tracker = GapFree()
+            holding.top = -1
         for record in records:
             tracker.added(record.offset)
             self._lanes.add(self._lane(record), _Item(holding, tracker, record))
@@ -208,8 +244,9 @@ class Runner:
             holding = item.holding
             ends = self._stopping.is_set() or holding.revoked
             fills_gap = ends and item.record.offset < holding.top  # what comes behind it is done, or is being done
-            if holding.gone or item.tracker is not holding.tracker or (ends and not fills_gap):
+            if item.is_stale or (ends and (not fills_gap or (item.tracker, lane) in self._abandoned)):
                 self._lanes.done(lane)
+                self._room.set()
             elif not (self._life.may_finish(holding) if fills_gap else self._life.may_hand_out(holding)):
                 held.append(found)
             else:
@@ -220,8 +257,12 @@ class Runner:
                 task.add_done_callback(self._tasks.discard)
         for lane, item in held:
             self._lanes.back(lane, item)
-        if held and (self._again is None or self._again.cancelled() or self._again.when() <= self._loop.time()):
-            self._again = self._loop.call_later(_LOOK_AGAIN, self._begin)
+        if held and self._again is None:
+            self._again = self._loop.call_later(_LOOK_AGAIN, self._begin_held)
+
+    def _begin_held(self) -> None:
+        self._again = None
+        self._begin()
 
     async def _handle(self, lane: Hashable, item: _Item) -> None:
         done = False
@@ -239,6 +280,8 @@ class Runner:
             item.holding.at_work -= 1
             if done:
                 item.tracker.finished(item.record.offset, item.record.leader_epoch)
+            elif not item.is_stale:  # the run is stopping
+                self._abandoned.add((item.tracker, lane))
             self._lanes.done(lane)
             self._tell_membership()
             self._room.set()
@@ -249,14 +292,24 @@ class Runner:
     async def _attempts(self, item: _Item) -> None:
         attempt = 0
         while True:
+            while not (item.is_stale or self._life.may_finish(item.holding)):
+                await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
+            if item.is_stale or self._ending:
+                raise _Stopped
             attempt += 1
             self._since.pop(item, None)
             self._since[item] = self._life.now()
             self._tell_membership()
             try:
-                await user_code.call(self._handler, item.record)
+                if not await user_code.call(self._handler, item.record) and self._warn_if_plain:
+                    self._warn_if_plain = False
+                    log.warning(_PLAIN_HANDLER, self._settings.concurrency)
                 return
+            except user_code.ExecutorFailed:
+                raise  # not the record's fault, so it is no dead letter
             except Exception as error:
+                if item.holding.gone or self._ending:
+                    raise _Stopped from error  # the partition's next owner gets the record
                 if not self._settings.retry.may_follow(attempt, error):
                     await self._dead_letters.send(item.record, attempt, error)
                     return
@@ -270,8 +323,6 @@ class Runner:
                     topic=item.record.topic, partition=item.record.partition,
                 )  # fmt: skip
             await self._pause(pause)
-            if item.holding.gone:
-                raise _Stopped  # another member gets the record
 
     async def _pause(self, seconds: float) -> None:
         """Between two attempts; a run that ends does not wait for it."""

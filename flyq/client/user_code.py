@@ -4,19 +4,53 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor
 from typing import Any
 
 
-async def call(function: Callable[..., Any], *args: Any) -> None:
+class ExecutorFailed(Exception):
+    """The executor could not run the function: it is shut down or broken, or could not pickle the call."""
+
+
+async def call(function: Callable[..., Any], *args: Any) -> bool:
     """Call a plain function or a coroutine function. `CancelledError` means that the calling task is cancelled: when
-    only something that the function waited for was, the function has failed (`RuntimeError`)."""
+    only something that the function waited for was, the function has failed (`RuntimeError`). Returns whether
+    the function was asynchronous."""
     try:
         result = function(*args)
         if inspect.isawaitable(result):
             await result
+            return True
     except asyncio.CancelledError as error:
         task = asyncio.current_task()
         if task is None or task.cancelling():
             raise
         raise RuntimeError("something that it waited for was cancelled") from error
+    return False
+
+
+async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) -> None:
+    """Call a plain function in an executor. Raises the function's exception, or `ExecutorFailed`."""
+    try:
+        outcome = await asyncio.get_running_loop().run_in_executor(executor, _outcome, function, *args)
+    except (Exception, asyncio.CancelledError) as error:
+        task = asyncio.current_task()
+        if task is None or task.cancelling():
+            raise
+        raise ExecutorFailed(f"the executor could not run the handler: {error!r}") from error
+    if isinstance(outcome, Exception) and not isinstance(outcome, StopIteration):
+        raise outcome
+    if isinstance(outcome, BaseException):  # SystemExit would stop the event loop
+        raise RuntimeError(f"a worker thread's call ended by {outcome!r}") from outcome
+    if outcome is not None:
+        await outcome  # a wrapper around a coroutine function has not done its work yet
+
+
+def _outcome(function: Callable[..., Any], *args: Any) -> BaseException | Awaitable[Any] | None:
+    """Return the function's exception instead of raising it, to tell it from the executor's own."""
+    try:
+        result = function(*args)
+    except BaseException as error:
+        return error
+    return result if inspect.iscoroutine(result) else None

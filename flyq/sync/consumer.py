@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from concurrent.futures import Executor
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -21,7 +22,7 @@ from flyq.sync.background import Background
 from flyq.sync.batches import ConsumerBatch, first_of_each
 from flyq.sync.consumer_calls import ConsumerCalls
 from flyq.sync.executor import DaemonExecutor
-from flyq.sync.handlers import in_threads
+from flyq.sync.handlers import refuse_coroutine
 from flyq.sync.lent import Lent
 from flyq.sync.sigterm import on_sigterm
 
@@ -200,31 +201,47 @@ class Consumer(ConsumerCalls):
         dead_letter_topic: str | None = None,
         shutdown_timeout_ms: int = 5_000,
         handle_sigterm: bool = True,
+        executor: Executor | None = None,
     ) -> None:
-        """Call `handler(record)` for every record in worker threads, `concurrency` of them at once: those of one key
-        (`ordering="key"`) or one partition (`"partition"`) in order, one after the other. Commits every
-        `auto_commit_interval_ms`, never behind a record that is not finished.
+        """Call `handler(record)` in worker threads for every record until `close()` or SIGTERM.
 
-        A handler that raises is called again as `retry` says; then the record goes to `dead_letter_topic`, or, without
-        one, `run` ends with `HandlerFailed`. It ends with `consumer.close()`, or with SIGTERM when it runs in the main
-        thread: what is under way has `shutdown_timeout_ms` to finish, and is committed. Ctrl-C ends it at once, and the
-        same goes on in the background until the consumer is closed. Raises as `getmany`."""
+        Ctrl-C interrupts the call immediately; records in flight then finish in the background.
+
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record does not start before the
+        earlier ones of its key (or partition) are finished, however the run ends.
+
+        Args:
+            handler: A plain function.
+            concurrency: The maximum number of records in flight.
+            ordering: `"key"` or `"partition"`: which records are handled one at a time, in order.
+            retry: When to call a handler again after it raised. The default is `Retry()`.
+            dead_letter_topic: The topic that receives a record after its last attempt.
+            shutdown_timeout_ms: How long records in flight may take once the run is stopping.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
+            executor: A pool to use instead of `concurrency` new threads. The caller shuts it down.
+
+        Raises:
+            HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
+            UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            FlyqError: As `getmany`.
+        """
         self._background.check()
         if type(concurrency) is not int or concurrency < 1:
             raise UsageError(f"concurrency is a number from 1 on, not {concurrency!r}")
+        refuse_coroutine(handler, "handler of run()")
         pool = DaemonExecutor(concurrency, "flyq-handler")
-        handled = in_threads(handler, pool)
         try:
             with self._alone(), on_sigterm(self._stop_running, active=handle_sigterm):
                 self._run(
                     self._inner.run,
-                    handled,
+                    handler,
                     concurrency=concurrency,
                     ordering=ordering,
                     retry=retry,
                     dead_letter_topic=dead_letter_topic,
                     shutdown_timeout_ms=shutdown_timeout_ms,
                     handle_sigterm=False,
+                    executor=pool if executor is None else executor,
                 )
         finally:
             pool.shutdown()

@@ -15,7 +15,7 @@ from flyq.client.consumer import Consumer
 from flyq.metadata.commands import AddPartitions, DeleteTopic
 from flyq.model import errors as e
 from flyq.protocol import apis
-from flyq.records.builder import encode_batch
+from flyq.records.builder import encode_batch, hole_batch
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker, FakeLog
 from tests.support.fake_groups import FakeGroups
 
@@ -312,6 +312,53 @@ async def test_a_partition_is_given_back_where_it_begins_anew(
             broker.changed()
             assert (await second.getone()).offset in (8, 14)
     assert min(groups.offsets().values()) >= 8
+
+
+@pytest.mark.parametrize("how", ["iterate", "run", "manual"])
+async def test_lag_reaches_zero_behind_a_compacted_tail(
+    broker: FakeBroker, groups: FakeGroups, client: Client, how: str
+) -> None:
+    log = broker.topics["t"].logs[0]
+    log.append(bytes(encode_batch([1], [b"k"], [b"v"], offset_deltas=[0], last_offset_delta=4)))
+    log.append(bytes(hole_batch(0, 4, 1)) * 2)
+    async with member(client, enable_auto_commit=how != "manual") as consumer:
+        if how == "manual":
+            await consumer.commit({PLACES[0]: (await consumer.getone()).offset + 1})
+        else:
+            if how == "iterate":
+                await consumer.getone()
+                await until(groups, lambda: groups.offsets().get(0) == 0)
+            work = asyncio.create_task(consumer.getone() if how == "iterate" else consumer.run(repr, concurrency=1))
+            await until(groups, lambda: groups.offsets().get(0) == 15)
+            work.cancel()
+            await asyncio.wait([work])
+        assert (await client.admin.group_lag("g"))[PLACES[0]].records == 0
+
+
+async def test_a_start_offset_that_failed_is_fixed_on_assignment(
+    broker: FakeBroker, groups: FakeGroups, client: Client
+) -> None:
+    fill(broker.topics["t"].logs[0], 10)
+    broker.script(apis.OFFSET_COMMIT, e.GroupHasMembers())  # as an older broker responds
+    async with member(client, auto_offset_reset="latest", auto_commit_interval_ms=60_000):
+        assert groups.offsets() == {0: 10, 1: 0, 2: 0, 3: 0}
+
+
+async def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
+    broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
+) -> None:
+    fill(broker.topics["t"].logs[0], 5)
+    async with member(client) as consumer:
+        gathering = asyncio.ensure_future(anext(consumer.batches(max_records=6, timeout_ms=60_000)))
+        await until(broker, lambda: consumer._found.count == 5)
+        groups.do(DeleteTopic(broker.topics.pop("t").topic_id))
+        broker.add_topic("t", 2).topic_id = groups.metadata.create("t", 2).topic_id
+        groups.news()
+        await events.wait_for("partitions_assigned", 2)
+        fill(broker.topics["t"].logs[1], 1)
+        broker.changed()
+        assert set((await gathering).offsets) == {PLACES[1]}
+    assert groups.offsets() == {0: 0, 1: 1}
 
 
 async def test_what_a_call_gathers_is_not_committed(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:

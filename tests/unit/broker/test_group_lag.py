@@ -113,6 +113,16 @@ async def test_holes_are_stepped_over(world: Any, lag: GroupLag, make_partition:
     assert rows(lag) == [Lag(b"a", "orders", 0, 3, 2.0)]
 
 
+async def test_a_compacted_tail_is_no_lag(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    records(partition, NOW)
+    partition.append(bytes(hole_batch(1, 1, 1)), bytes(hole_batch(2, 2, 1)))
+    committed(world, a={(1, 0): 1})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 0, 0.0)]
+
+
 async def test_below_the_start_counts_from_there(world: Any, lag: GroupLag, make_partition: Any) -> None:
     world.add_topic("orders", 1, 1)
     partition = make_partition(1, 0)

@@ -1,0 +1,203 @@
+"""The runner keeps order and commits no unfinished record, however it stops, fails or loses its partition.
+
+The real runner works on one partition of a scripted group. Handlers end only when the script says so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from types import SimpleNamespace
+
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from flyq import Retry
+from flyq.client.events import Notifier
+from flyq.client.holdings import Holding, Holdings
+from flyq.client.records import ConsumerRecord
+from flyq.client.runner import Runner, RunSettings
+from flyq.model.errors import HandlerFailed
+
+
+class Fatal(BaseException):
+    pass
+
+
+class ScriptedRetry(Retry, frozen=True):
+    def pause(self, attempt: int, random: Random) -> float:
+        return random.backoff
+
+
+class Group:
+    """Plays the group, the log, the handler and the dead-letter topic, and collects violations."""
+
+    membership = rebalance = None
+
+    def __init__(self, keys: str, ordering: str, concurrency: int, shutdown: float) -> None:
+        self.log = [ConsumerRecord("t", 0, n, 0, key.encode(), b"") for n, key in enumerate(keys)]
+        self.lanes = keys if ordering == "key" else "p" * len(keys)
+        retry = ScriptedRetry(attempts=3, on=(OSError,))
+        self.settings = RunSettings(concurrency, ordering, retry, None, shutdown, False)
+        self.holdings = Holdings()
+        self.in_flight: dict[asyncio.Future[None], int] = {}
+        self.finished: set[int] = set()
+        self.violations: list[str] = []
+        self.committed = 0
+        self.backoff = 0.0
+        self.readable = asyncio.Event()
+        self.closers: list[asyncio.Task[None]] = []
+        self.assign()
+        self.start()
+
+    def assign(self) -> None:
+        self.holding = Holding((1, 0), 0)
+        self.holdings.add(self.holding)
+        self.has_session = True
+        self.read_from(self.committed)
+
+    def read_from(self, offset: int) -> None:
+        self.position = offset
+        self.readable.set()
+
+    def start(self) -> None:
+        cluster = SimpleNamespace(settings=SimpleNamespace(close_timeout_ms=60_000), events=Notifier(), random=self)
+        self.runner = Runner(cluster, self, self.poll, self.handle, self.settings)
+        self.runner._dead_letters.send = self.dead_letter
+        self.run = asyncio.create_task(self.runner.run())
+
+    def start_committing(self) -> None:
+        """`step` commits."""
+
+    def now(self) -> float:
+        return 0.0
+
+    def may_finish(self, holding: Holding) -> bool:
+        return self.has_session and not holding.gone
+
+    def may_hand_out(self, holding: Holding) -> bool:
+        return self.may_finish(holding) and not holding.revoked
+
+    async def commit_due(self) -> None:
+        for done in self.holdings.due().values():
+            self.committed = done.offset
+            if not self.finished.issuperset(range(done.offset)):
+                self.violations.append(f"committed {done.offset} past an unfinished record")
+
+    async def poll(self, limit: int) -> dict[Holding, list[ConsumerRecord]]:
+        while self.position == len(self.log) or not self.may_hand_out(self.holding):
+            self.readable.clear()
+            await self.readable.wait()
+        records, self.position = self.log[self.position :], len(self.log)
+        return {self.holding: records}
+
+    async def handle(self, record: ConsumerRecord) -> None:
+        lane = {n for n, each in enumerate(self.lanes) if each == self.lanes[record.offset]}
+        if any(n < record.offset for n in lane - self.finished):
+            self.violations.append(f"{record.offset} overtook an unfinished record")
+        if lane.intersection(self.in_flight.values()):
+            self.violations.append(f"{record.offset} ran beside another record of its lane")
+        if not self.has_session:
+            self.violations.append(f"{record.offset} started without a session")
+        await self.work(record)
+
+    async def dead_letter(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
+        if not isinstance(error, KeyError):
+            raise error
+        await self.work(record)
+
+    async def work(self, record: ConsumerRecord) -> None:
+        outcome = asyncio.get_running_loop().create_future()
+        self.in_flight[outcome] = record.offset
+        try:
+            await outcome
+            self.finished.add(record.offset)
+        finally:
+            del self.in_flight[outcome]
+
+    def end_call(self, action: str, choice: int) -> None:
+        if not self.in_flight:
+            return
+        outcome = list(self.in_flight)[choice % len(self.in_flight)]
+        self.backoff = 3600.0 if action == "back off" else 0.0
+        if action == "finish":
+            outcome.set_result(None)
+        else:
+            outcome.set_exception(ERRORS[action]())
+
+    async def step(self, action: str, choice: int = 0) -> None:
+        if action == "finish" or action in ERRORS:
+            self.end_call(action, choice)
+        elif action in ("stop", "close now"):
+            deadline = asyncio.get_running_loop().time() + (3600 if action == "stop" else 0)
+            self.closers.append(asyncio.create_task(self.runner.stop(deadline)))
+        elif action == "cancel":
+            self.run.cancel()
+        elif action == "revoke":
+            self.holding.revoked = True
+        elif action == "expire":
+            self.has_session = False
+        elif action == "lose":
+            self.holdings.remove([self.holding], lost=True)
+            self.assign()
+        elif action == "seek":
+            self.holding.moved(0)
+            self.read_from(0)
+        await self.settle()
+        if action == "close now" and self.in_flight:
+            self.violations.append("handlers outlived the close")
+        if self.run.done():
+            assert self.run.cancelled() or isinstance(self.run.exception(), HandlerFailed | None)
+            assert not self.in_flight
+            assert not self.holding.at_work
+            self.read_from(self.committed)
+            self.start()
+        if self.holding.revoked and self.holding.is_settled:
+            self.holdings.remove([self.holding], lost=False)
+            self.assign()
+        await self.settle()
+        assert not self.violations
+
+    async def settle(self) -> None:
+        for _ in range(30):
+            await asyncio.sleep(0)
+        await self.commit_due()
+
+
+ERRORS = {
+    "retry": OSError,
+    "back off": OSError,
+    "fail": ValueError,
+    "dead letter": KeyError,
+    "fatal": Fatal,
+    "inner cancel": asyncio.CancelledError,
+}
+ACTIONS = [*["finish"] * 4, *ERRORS, "stop", "close now", "cancel", "revoke", "expire", "lose", "seek"]
+
+
+@settings(max_examples=400, deadline=None)
+@given(
+    keys=st.text("ABC", min_size=3, max_size=10),
+    ordering=st.sampled_from(["key", "key", "partition"]),
+    concurrency=st.integers(1, 4),
+    shutdown=st.sampled_from([0.0, 3600.0]),
+    script=st.lists(st.tuples(st.sampled_from(ACTIONS), st.integers(0, 3)), min_size=2, max_size=16),
+)
+@example("AAAB", "key", 4, 3600.0, [("back off", 0), ("stop", 0)])
+@example("AAAB", "key", 4, 3600.0, [("fail", 0)])
+@example("AAAB", "key", 4, 3600.0, [("stop", 0), ("cancel", 0)])
+@example("AAAB", "key", 4, 3600.0, [("expire", 0), ("retry", 0)])
+def test_order_holds(
+    keys: str, ordering: str, concurrency: int, shutdown: float, script: list[tuple[str, int]]
+) -> None:
+    async def play() -> None:
+        group = Group(keys, ordering, concurrency, shutdown)
+        try:
+            await group.settle()
+            for action, choice in [*script, ("close now", 0), ("lose", 0), *[("finish", 0)] * (len(keys) + 4)]:
+                await group.step(action, choice)
+            assert group.committed == len(keys)
+        finally:
+            await group.runner.stop(0)
+
+    asyncio.run(play())
