@@ -84,6 +84,7 @@ class Consumer(Groupless):
     async def start(self) -> None:
         """Find the topics and where to start; then prefetching begins. Raises `UnknownTopic` and such, and
         `RequestTimedOut` when a position cannot be found in time."""
+        self._cluster.check_loop()
         if self._fetcher is not None or self._closed:
             raise UsageError("a consumer is started once")
         self._fetcher = Fetcher(self._cluster, self.settings)
@@ -105,6 +106,7 @@ class Consumer(Groupless):
     async def aclose(self) -> None:
         """Stop reading. An `async for` over the consumer ends; other calls under way raise `ClientClosed`. Takes
         no longer than a turn of the loop."""
+        self._cluster.check_loop()
         self._closed = True
         if self._fetcher is not None:
             self._fetcher.stop()

@@ -84,6 +84,7 @@ class GroupConsumer(Consumer):
             GroupFull: The group cannot take another member.
             InvalidConfig: The assignor does not exist.
         """
+        self._cluster.check_loop()
         if self._fetcher is not None or self._closed:
             raise UsageError("a consumer is started once")
         self._fetcher = Fetcher(self._cluster, self.settings)
@@ -103,6 +104,7 @@ class GroupConsumer(Consumer):
     async def aclose(self) -> None:
         """Commit what is done, give the partitions back, leave the group and stop, within `close_timeout_ms`. Records
         in hand are not done: the end of an `async with` block that was left without an exception says that they are."""
+        self._cluster.check_loop()
         if self._closing is None:
             self._closing = self._loop.create_task(self._close(), name="flyq-close-consumer")
         await asyncio.shield(self._closing)
@@ -178,6 +180,7 @@ class GroupConsumer(Consumer):
         (without membership) when somebody else has committed, `RequestTimedOut` when nobody knows; the other partitions
         are committed all the same. Offsets that are given are looked at first: `UsageError`, and `OffsetOutOfRange`
         when one is past its partition's end; nothing is committed then."""
+        self._cluster.check_loop()
         life = self._life
         wanted: dict[Holding, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from flyq.host.names import HostAddress
 from flyq.model.cbor import encode
 from flyq.model.errors import ConfigError, MalformedCbor
 from flyq.model.limits import MAX_RAFT_FRAME, MAX_RAFT_STRANGERS, MAX_RAFT_UNSENT
@@ -130,6 +132,19 @@ async def test_three_nodes_link_up_and_messages_keep_their_order(net: Net) -> No
             assert transports[sender].send(receiver, body)
         got = [await recorders[receiver].next() for _ in bodies]
         assert got == [("message", sender, body) for body in bodies]
+
+
+async def test_an_address_that_fails_the_handshake_is_skipped(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+    peer, _ = await net.node(0, [1])
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as broken:
+
+        async def look_up(host: str, port: int) -> list[HostAddress]:
+            places = (broken.sockets[0].getsockname(), ("127.0.0.1", peer.port))
+            return [HostAddress(socket.AF_INET, place) for place in places]
+
+        monkeypatch.setattr("flyq.net.dial.look_up", look_up)
+        _, events = await net.node(1, [0])
+        assert (await events.next())[:2] == ("connected", 0)
 
 
 async def test_what_follows_the_hello_at_once_arrives(net: Net) -> None:

@@ -90,6 +90,30 @@ def test_client_and_admin(own: SimpleNamespace, topic: str) -> None:
     assert topic in own.run(admin.describe_topics)
 
 
+@pytest.mark.parametrize("in_group", [False, True])
+def test_consumer(own: SimpleNamespace, topic: str, in_group: bool) -> None:
+    async def create() -> Any:
+        return own.client.consumer(topic, group_id=topic if in_group else None, auto_offset_reset="earliest")
+
+    consumer = own.run(create)
+    assert_refused(own, consumer.start)
+    own.run(consumer.start)
+    assert_refused(
+        own,
+        consumer.getone,
+        consumer.getmany,
+        lambda: anext(aiter(consumer)),
+        lambda: anext(consumer.batches()),
+        consumer.seek_to_end,
+        consumer.pause,
+        consumer.lag,
+        consumer.aclose,
+    )
+    if in_group:
+        assert_refused(own, consumer.commit, consumer.committed, lambda: consumer.run(asyncio.sleep))
+    assert [own.run(consumer.getone).offset for _ in range(2)] == [0, 1]
+
+
 def test_a_producer_inherited_by_a_fork(program: Program, topic: str) -> None:
     text = """
 import asyncio, multiprocessing
