@@ -130,8 +130,8 @@ def check_free(fs: FileSystem, folder: str, plan: Plan) -> None:
     there = [name for name in names if fs.exists(f"{folder}/{name}")]
     if there:
         raise UsageError(
-            f"{folder} holds {', '.join(there)} already; nothing was changed: choose another folder, or remove what an "
-            "earlier attempt left"
+            f"{folder} holds {', '.join(there)} already; nothing was changed: choose another directory. "
+            "These entries may hold the records and keys of an existing cluster"
         )
 
 

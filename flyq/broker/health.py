@@ -18,6 +18,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.units import format_size
 
 _SHOWN = 20
+_SHOWN_PATHS = 3
 LOW_DISK = 0.05
 
 
@@ -38,6 +39,10 @@ class HealthFacts(msgspec.Struct, frozen=True):
     disk_total: int | None = None
     warnings: Sequence[str] = ()
     brokers: Sequence[int] = ()
+    quarantined: Sequence[str] = ()
+    """Partition directories that the metadata does not account for."""
+    removal_errors: Sequence[str] = ()
+    """Why directories of deleted partitions are still on disk."""
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -88,6 +93,12 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     if len(facts.offline) > _SHOWN:
         found.append(Reason(reasons.OFFLINE, f"{len(facts.offline) - _SHOWN} more partitions are offline"))
     found += [Reason(reasons.DAMAGED_DATA, f"damaged data in {reason}") for reason in facts.damaged[:_SHOWN]]
+    if paths := facts.quarantined:
+        shown = ", ".join(paths[:_SHOWN_PATHS])
+        more = f" and {len(paths) - _SHOWN_PATHS} more" if len(paths) > _SHOWN_PATHS else ""
+        found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
+    for error in facts.removal_errors[:_SHOWN]:
+        found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted topic: {error}"))
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         found.append(Reason(reasons.DISK_FULL, f"the disk is nearly full: {free} of {total} are free"))

@@ -31,6 +31,7 @@ from flyq.broker.monitoring import observe
 from flyq.broker.observation import Observation
 from flyq.broker.pipeline import Pipeline
 from flyq.broker.recent_events import RecentEvents
+from flyq.broker.rollback_check import rollback_check
 from flyq.broker.services import Services
 from flyq.broker.serving_wait import ServingWait
 from flyq.broker.settings import BrokerSettings
@@ -164,9 +165,12 @@ class BrokerCore:
         control_plane.follow(self._partitions)
         control_plane.tell(self._events.changed)
         self._guards.start(self.registry, control_plane, self.facts)
-        lease = await control_plane.join({"client": BrokerEndpoint(host, port)}, settings.rack, report)
+        async with rollback_check(
+            self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
+        ):
+            lease = await control_plane.join({"client": BrokerEndpoint(host, port)}, settings.rack, report)
         self._guards.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
-        await self._partitions.settle(control_plane.machine.image, lease)
+        await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
@@ -319,7 +323,8 @@ class BrokerCore:
     @property
     def offline(self) -> Mapping[PartitionId, FlyqError]:
         """Partitions that are not served, with reasons."""
-        return self._partitions.offline if self._partitions is not None else {}
+        internal = self._groups.logs.offline if self._groups is not None else {}
+        return {**self._partitions.offline, **internal} if self._partitions is not None else {}
 
     @property
     def damaged(self) -> list[str]:
@@ -343,6 +348,8 @@ class BrokerCore:
             leader=self.leader,
             offline={partition: error.message for partition, error in self.offline.items()},
             damaged=self.damaged,
+            quarantined=self._partitions.quarantined if self._partitions is not None else (),
+            removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
             apart=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
             disk_free=free,
             disk_total=total,

@@ -20,12 +20,13 @@ from flyq.metadata.group_image import OffsetsPartition as State
 from flyq.metadata.group_records import GroupsChanged
 from flyq.metadata.image import MetadataImage
 from flyq.metadata.records import Record
-from flyq.model.errors import CorruptLog, FlyqError, NotReady, StorageFailed, StorageFull
+from flyq.model.errors import CorruptLog, FlyqError, NotReady, PartitionOffline, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import parse_header
 from flyq.replica.context import ReplicaContext
+from flyq.storage.failures import is_disk_failure
 from flyq.storage.identity import PartitionIdentity
 from flyq.storage.log import Log
 
@@ -42,6 +43,8 @@ class OffsetsLogs:
 
     def __init__(self, context: ReplicaContext, cluster_id: str) -> None:
         self.partitions: dict[PartitionId, OffsetsPartition] = {}
+        self.offline: Mapping[PartitionId, FlyqError] = {}
+        """Logs that could not be created, with the reason."""
         self._context = context
         self._cluster_id = cluster_id
         self._groups: GroupsImage | None = None
@@ -59,8 +62,8 @@ class OffsetsLogs:
         if image.groups is not None:
             try:
                 await self._open(image.groups)
-            except StorageFull as error:  # S7: others may go on; these come when there is room
-                _log.warning("the logs of committed offsets wait for room: %s", error.message)
+            except (StorageFull, PartitionOffline) as error:  # retried; other partitions are served meanwhile
+                _log.warning("the logs of committed offsets cannot be created yet: %s", error.message)
             if self._stale or self._queue or not self.partitions:
                 self._changed.set()
         self._task = asyncio.get_running_loop().create_task(self._write_on(), name="flyq-offsets")
@@ -124,10 +127,19 @@ class OffsetsLogs:
     def _make(self, absent: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]) -> list[Log]:
         """Worker. A damaged or half-made copy is put aside: the state has everything."""
         manager = self._context.logs
-        for partition_id in absent:
-            if partition_id in manager.owned:
-                manager.set_aside(partition_id)
-        return manager.create_many(identities)
+        try:
+            for partition_id in absent:
+                if partition_id in manager.owned:
+                    manager.set_aside(partition_id)
+            made = manager.create_many(identities)
+        except FlyqError as error:
+            if is_disk_failure(error) or isinstance(error, StorageFull):
+                raise
+            offline = PartitionOffline(str(error.__cause__ or error.message))
+            self.offline = dict.fromkeys(absent, offline)
+            raise offline from error
+        self.offline = {}
+        return made
 
     # -- writing ------------------------------------------------------------------------------------------------
 

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import re
-
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ReadOnlyFolder, UsageError
+from flyq.storage.directory_names import PARTITION_NAME, TEMPORARY_NAME
+from flyq.storage.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
+from flyq.storage.quarantine import QUARANTINE
 
 MARK = "flyq.meta"
 LOCK = ".lock"
 _BEFORE_THE_MARK = {LOCK, "raft"}
 """What a start that broke off early may leave."""
 _FILES = {LOCK, MARK, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
-_FILES |= {"manifest.rebuild", "scrubbed", "unflushed"}
-_FOLDERS = frozenset(("audit", "raft", "set-aside"))
-_PARTITION = re.compile(r"[A-Za-z0-9._-]+-\d{1,9}\Z")
-_UNFINISHED = re.compile(r"[A-Za-z0-9._-]+-\d{1,9}(\.\d+\.removed|\.removed|\.new)\Z")
+_FILES |= {"manifest.rebuild", "scrubbed", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
+_FOLDERS = frozenset(("audit", "raft", "set-aside", QUARANTINE))
 _PARTITION_META = "partition.meta"
 _SHOWN = 5
 
@@ -67,9 +66,9 @@ def _is_ours(fs: FileSystem, folder: str, name: str) -> bool:
     path = f"{folder}/{name}"
     if not fs.is_dir(path):
         return name.removesuffix(".tmp") in _FILES
-    if name in _FOLDERS or _UNFINISHED.match(name):
+    if name in _FOLDERS or TEMPORARY_NAME.match(name):
         return True
-    if not _PARTITION.match(name):
+    if not PARTITION_NAME.match(name):
         return False
     held = fs.list_dir(path)
     return not held or _PARTITION_META in held or any(file.endswith(".log") for file in held)

@@ -9,8 +9,8 @@ import msgspec
 
 from flyq.metadata.commands import decode_command
 from flyq.metadata.controller import handle
-from flyq.metadata.image import MetadataImage
-from flyq.metadata.records import Record
+from flyq.metadata.image import MetadataImage, TopicState
+from flyq.metadata.records import Record, TopicDeleted
 from flyq.metadata.replay import replay_all
 from flyq.metadata.reply import Reply, refusal
 from flyq.metadata.snapshot import decode_image, encode_image
@@ -32,6 +32,15 @@ class MetadataMachine:
 
     def __init__(self, cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
+        self._deleted: dict[int, TopicState] | None = {}
+
+    def take_deleted_topics(self) -> dict[int, TopicState]:
+        """Return, by id, the topics that this machine has held and then seen deleted, and stop collecting them.
+
+        A starting broker calls this once to learn which directories it may delete. It is not replicated state.
+        """
+        deleted, self._deleted = self._deleted, None
+        return deleted or {}
 
     def apply(self, index: int, command: bytes) -> Outcome:
         """Apply one committed command."""
@@ -39,6 +48,10 @@ class MetadataMachine:
         records, reply = self._decide(index, command)
         if records:
             self.image = replay_all(before, index, records)
+        if self._deleted is not None:
+            for record in records:
+                if isinstance(record, TopicDeleted):
+                    self._deleted[record.topic_id] = before.topics_by_id[record.topic_id]
         return Outcome(reply, records, before, self.image)
 
     def snapshot(self) -> bytes:
@@ -55,6 +68,9 @@ class MetadataMachine:
             )
         if image.index > index:
             raise CorruptState(f"the metadata snapshot of index {index} holds changes of index {image.index}")
+        if self._deleted is not None and image.index > self.image.index:
+            for topic_id in self.image.topics_by_id.keys() - image.topics_by_id.keys():
+                self._deleted[topic_id] = self.image.topics_by_id[topic_id]
         self.image = image
 
     def _decide(self, index: int, data: bytes) -> tuple[tuple[Record, ...], Reply]:

@@ -20,6 +20,8 @@ UNDER_MIN_ISR = "under-min-isr"
 UNDER_REPLICATED = "under-replicated"
 FOLLOWER_LAG = "follower-lag"
 DAMAGED_DATA = "damaged-data"
+QUARANTINED = "quarantined"
+REMOVAL_FAILED = "removal-failed"
 
 BOOTSTRAP_UNREACHABLE = "bootstrap-unreachable"
 NOT_FLYQ = "not-flyq"

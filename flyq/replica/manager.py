@@ -18,14 +18,21 @@ from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands import Command
 from flyq.metadata.delta import Delta
 from flyq.metadata.image import MetadataImage, TopicState
-from flyq.model.errors import BrokerShuttingDown, FlyqError, RequestTimedOut, StorageFailed, StorageFull
+from flyq.model.errors import (
+    BrokerShuttingDown,
+    FlyqError,
+    PartitionOffline,
+    RequestTimedOut,
+    StorageFailed,
+    StorageFull,
+)
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.changes import Changes
 from flyq.replica.compactor import DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.context import ReplicaContext
 from flyq.replica.directory import PartitionDirectory
-from flyq.replica.folders import NOTHING_WHOLE, Folders
+from flyq.replica.folders import NOTHING_WHOLE, Folders, halves
 from flyq.replica.housekeeping import HOUSEKEEPING_SECONDS, keep_house, look_after
 from flyq.replica.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.last_words import flush_rest, nothing_is_certain, say_what_may_be_lost
@@ -34,15 +41,17 @@ from flyq.replica.lease import EndlessLease, Lease
 from flyq.replica.messages import PeerFrame
 from flyq.replica.opening import damage_of, tell, why_offline
 from flyq.replica.partition import Partition
+from flyq.replica.reconcile import reconcile
 from flyq.replica.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
 from flyq.replica.shell import FrameSender, ReplicaShell
 from flyq.replica.surroundings import Limits, Surroundings
 from flyq.storage.disk_room import DiskRoom
+from flyq.storage.failures import is_disk_failure
 from flyq.storage.flusher import Flusher
 from flyq.storage.identity import PartitionIdentity
 from flyq.storage.log import Log
 from flyq.storage.manager import LogManager
-from flyq.storage.open_report import OpenReport
+from flyq.storage.open_report import OpenReport, Wanted
 
 _log = logging.getLogger("flyq.replica")
 
@@ -94,6 +103,11 @@ class PartitionManager(PartitionDirectory):
         self._logs = logs
         self._cluster_id = cluster_id
         self._folders = Folders(self.context)
+        self._found: list[PartitionIdentity] = []
+        self._uncreated: set[PartitionId] = set()
+        """Offline partitions whose creation failed and is retried."""
+        self._unrecorded_index = 0
+        """Metadata index of the latest change to a partition here, or 0 once it is stored."""
         self._changes = Changes(self._carry_out, self._notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
@@ -102,13 +116,23 @@ class PartitionManager(PartitionDirectory):
         self._limits = limits
         self._propose = propose or (lambda _: None)  # who is alone agrees with nobody
 
+    @property
+    def quarantined(self) -> Sequence[str]:
+        """Quarantined directories, relative to the data directory."""
+        return self._folders.quarantined
+
+    @property
+    def removal_errors(self) -> Sequence[str]:
+        """Why directories of deleted partitions are still on disk."""
+        return self._folders.removal_errors
+
     # -- start --------------------------------------------------------------------------------------------
 
     async def open(self, image: MetadataImage) -> OpenReport:
         """B1: recover every log that this broker owns, also of topics that `image` does not know yet (R7). Nothing is
         served yet, no folder is judged."""
         self._image = image
-        found = await self.context.run(self._logs.identities)
+        found = self._found = await self.context.run(self._logs.identities)
         wanted = {identity.partition_id: (identity.topic, TopicConfig()) for identity in found} | self._wanted(image)
         try:
             self.report = await self.context.run_freeing(partial(self._logs.open_logs, wanted), self.context.run)
@@ -120,22 +144,22 @@ class PartitionManager(PartitionDirectory):
         self.offline.update(why_offline(self.report, wanted, self._logs.life.damaged.partitions))
         return self.report
 
-    async def settle(self, image: MetadataImage, lease: Lease | None = None) -> None:
-        """B1, once the Register of this life is applied here: delete what is not wanted, create what is absent, take up
-        every replica, and start housekeeping. Deltas may come in meanwhile. Without a `lease` (L9) nobody else can
-        lead."""
+    async def settle(
+        self, image: MetadataImage, lease: Lease | None = None, deleted: Mapping[int, TopicState] = MappingProxyType({})
+    ) -> None:
+        """Reconcile the directories with the metadata, then start every replica and housekeeping (B1).
+
+        Args:
+            image: Metadata that includes this broker's current registration. Deltas may arrive during the call.
+            lease: The broker's lease (L9), or None if no other broker can lead.
+            deleted: Topics whose deletion was applied since the process started, by id.
+        """
         self._image = image
         around = Surroundings(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
         around.lease = lease or EndlessLease(around.incarnation)
         self.shell = ReplicaShell(self.context, around, self._peers, self._propose, self._advanced, self._notify)
         wanted = self._wanted(image)
-        own = image.groups.topic_id if image.groups is not None else None
-        self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == own}
-        unwanted = [p for p in (*self.report.logs, *self.report.damaged) if p not in wanted and p.topic_id != own]
-        if unwanted:
-            _log.info("removing %d partitions that are not this broker's any more", len(unwanted))
-            await self._folders.remove(unwanted)
-        self.offline = {p: error for p, error in self.offline.items() if p in wanted}
+        await self._reconcile(image, wanted, deleted)
         opened = {p: log for p, log in self.report.logs.items() if p in wanted and p not in self.offline}
         await self._folders.mark_unflushed(opened)
         await self._folders.unmark_flushed(opened)
@@ -151,6 +175,27 @@ class PartitionManager(PartitionDirectory):
             self._loop.create_task(house, name="flyq-housekeeping"),
             self._loop.create_task(self.scrubber.run(lambda: self.partitions), name="flyq-scrub"),
         ]
+
+    async def _reconcile(self, image: MetadataImage, wanted: Wanted, deleted: Mapping[int, TopicState]) -> None:
+        plan = reconcile(self._found, self.report.logs, image, deleted, self._broker_id)
+        self.offline = {p: error for p, error in self.offline.items() if p in wanted}
+        for identity in self._found:
+            if reason := plan.quarantine.get(identity.partition_id):
+                _log.error("quarantining %s (topic id %d): %s", identity.topic_partition, identity.topic_id, reason)
+                self.report.logs.pop(identity.partition_id, None)
+                if identity.partition_id in wanted:
+                    self.offline[identity.partition_id] = PartitionOffline(f"its directory is quarantined: {reason}")
+        await self._folders.purge()
+        await self._folders.quarantine(plan.quarantine)
+        if plan.delete:
+            _log.info("removing %d partitions of deleted topics", len(plan.delete))
+        # These have no directory now. Their manifest entries would block a new topic that reuses the id.
+        stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in wanted]
+        await self._folders.remove([*plan.delete, *stale])
+        self._folders.cancel_removal(stale)  # a retry could hit that new topic
+        await self._folders.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
+        offsets_topic = image.groups.topic_id if image.groups is not None else None
+        self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
 
     def _wanted(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
         wanted = {}
@@ -177,29 +222,42 @@ class PartitionManager(PartitionDirectory):
         partition = Partition(topic.name, replica, self.shell, self.context, damage)
         self._partitions[partition_id] = partition
         self.offline.pop(partition_id, None)
+        self._uncreated.discard(partition_id)
         self._notify()
 
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
         """Make new, empty logs and take them up."""
         wanted = [
-            (PartitionIdentity(self._cluster_id, p.topic_id, topic.name, p.partition), self._config(topic))
+            (
+                PartitionIdentity(self._cluster_id, p.topic_id, topic.name, p.partition, topic.created_ms),
+                self._config(topic),
+            )
             for p in partition_ids
             if (topic := self._image.topic_by_id(p.topic_id)) is not None
         ]
         if not wanted:
             return
         made = await self._folders.create(wanted)
-        if isinstance(made, FlyqError):
-            self.offline.update({identity.partition_id: made for identity, _ in wanted})
-            self._notify()
+        if not isinstance(made, FlyqError):
+            for log in made.values():
+                self._serve(log)
             return
-        for log in made.values():
-            self._serve(log)
+        failed = [i.partition_id for i, _ in wanted if self._image.partition(i.partition_id) is not None]
+        opened = any(p in self._logs.logs for p in failed)  # only the unflushed marker is missing
+        if len(failed) > 1 and not opened and not isinstance(made, StorageFull | StorageFailed):
+            for half in halves(failed):
+                await self._create(half)
+            return
+        if not self._uncreated.issuperset(failed):
+            _log.error("cannot create %d partitions, starting with %s: %s", len(failed), failed[0], made.message)
+        self._uncreated.update(failed)
+        self.offline.update(dict.fromkeys(failed, made))
+        self._notify()
 
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
         """S4: a copy that nobody counts on is filled anew (M1); of one that an operator chose, what is whole counts."""
         state, topic = self._image.partition(partition_id), self._image.topic_by_id(partition_id.topic_id)
-        if state is None or topic is None or isinstance(self.offline.get(partition_id), StorageFull):
+        if state is None or topic is None or partition_id in self._uncreated:
             return
         if state.leader == self._broker_id and state.recovery_epoch == state.leader_epoch:
             opened = await self._folders.accept_loss(partition_id, topic.name, self._config(topic))
@@ -232,10 +290,13 @@ class PartitionManager(PartitionDirectory):
                 partition.moved()
         if here.appeared or here.vanished or here.moved:
             self._changes.put(here)
+        if here.appeared or here.moved or here.reconfigured:
+            self._unrecorded_index = image.index
         self._notify()
 
     def _close(self, partition_id: PartitionId, topic: TopicState) -> None:
         """Serve it no more."""
+        self._uncreated.discard(partition_id)
         self.offline.pop(partition_id, None)
         partition = self._partitions.pop(partition_id, None)
         if partition is not None:
@@ -272,7 +333,7 @@ class PartitionManager(PartitionDirectory):
                 await self.shell.runner.idle(partition_id)
         if vanished:
             await self._folders.remove(vanished)
-        appeared = [placed.partition.id for placed in delta.appeared]
+        appeared = [placed.partition.id for placed in delta.appeared if placed.partition.id not in self.offline]
         await self._create([p for p in appeared if p not in self._partitions and self._image.partition(p) is not None])
         for moved in delta.moved:
             if moved.after.id in self.offline:
@@ -283,10 +344,24 @@ class PartitionManager(PartitionDirectory):
         await look_after(self._partitions.values(), self.context)
         self.compactor.consider(self._partitions.values())
         try:
-            await self._folders.remove(())
-            await self._try_again([p for p, error in self.offline.items() if isinstance(error, StorageFull)])
+            await self._folders.retry()
+            await self._try_again(sorted(self._uncreated))
         except StorageFailed as error:
             self.context.on_fatal(error)
+        await self._record_index()
+
+    async def _record_index(self) -> None:
+        """Store the metadata index for the rollback check. It is a lower bound, so a failed write is harmless."""
+        index = self._unrecorded_index
+        if not index or self.shell is None:
+            return
+        try:
+            await self.context.run(self._logs.record_metadata_index, index)
+        except FlyqError as error:
+            _log.debug("%s", error.message)
+        else:
+            if self._unrecorded_index == index:
+                self._unrecorded_index = 0
 
     async def _try_again(self, wanted: Sequence[PartitionId]) -> None:
         """What had no room: the log may be open already, and only its marker could not be written."""
@@ -295,8 +370,10 @@ class PartitionManager(PartitionDirectory):
             await self._folders.mark_unflushed(opened)
             for log in opened.values():
                 self._serve(log)
-        except StorageFull as error:
-            _log.warning("still no room for %s: %s", [str(p) for p in opened], error.message)
+        except FlyqError as error:
+            if is_disk_failure(error):
+                raise
+            _log.warning("%d partitions are still offline: %s", len(opened), error.message)
         await self._create([p for p in wanted if p not in opened])
 
     # -- stop ---------------------------------------------------------------------------------------------
@@ -335,6 +412,7 @@ class PartitionManager(PartitionDirectory):
             await self.context.run(self.context.flusher.close)
             failure = self.context.flusher.failure
             if clean and failure is None:
+                await self._record_index()
                 failure = await self.context.run(flush_rest, list(self._logs.logs.values()))
             if failure is not None:
                 await self.last_words()

@@ -30,8 +30,8 @@ def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId])
     for partition in report.missing:
         if partition in wanted:
             offline[partition] = PartitionOffline(
-                f"the folder of {wanted[partition][0]}-{partition.partition} is gone or could not be identified (then "
-                "it lies in set-aside/, as the log says): stop the broker and put it back"
+                f"the directory of {wanted[partition][0]}-{partition.partition} is gone, or was moved to set-aside/ or "
+                "quarantine/: see docs/runbook.md#offline"
             )
     return offline
 

@@ -1,16 +1,12 @@
 """The data folder itself: lock, `flyq.meta`, and what lies in it.
 
-Layout: `.lock`, `flyq.meta` (whose folder, which format), `manifest`, `incarnation`, `clean-shutdown`, `unflushed`,
-`lossy`, `damaged`, `checkpoint`, `scrubbed`, one folder `<topic>-<partition>` per partition (`.new` behind the name
-while it is being made, `.<topic_id>.removed` while it is being deleted), `set-aside/` for what is never adopted,
-`raft/` for metadata, `audit/` for the audit log. Anything else is left alone.
+The layout is described in docs/file-formats.md. Unknown entries are left alone.
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -19,8 +15,10 @@ import msgspec
 from flyq.host.filesystem import FileSystem, FolderLock
 from flyq.model.errors import CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
 from flyq.storage.checked_file import read_checked, write_checked
-from flyq.storage.failures import is_full
+from flyq.storage.directory_names import NEW_SUFFIX, PARTITION_NAME, TEMPORARY_NAME, removed_name, with_suffix
+from flyq.storage.failures import DISK_FULL_ADVICE, is_full
 from flyq.storage.identity import META_FILE as PARTITION_META
+from flyq.storage.torn_tail import CUT_SUFFIX
 
 FOLDER_META = "flyq.meta"
 SET_ASIDE = "set-aside"
@@ -29,9 +27,6 @@ FORMAT_VERSION = 1
 
 _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
-_PARTITION = re.compile(r"(?P<topic>[A-Za-z0-9._-]+)-(?P<partition>\d{1,9})\Z")
-_UNFINISHED = re.compile(r"[A-Za-z0-9._-]+-\d{1,9}(\.\d+\.removed|\.removed|\.new)\Z")
-"""A partition folder that is being deleted or made; partitions themselves end in their number."""
 
 
 class FolderMeta(msgspec.Struct, frozen=True):
@@ -75,7 +70,7 @@ def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id:
             if fs.exists(f"{data_dir}/{name}/{PARTITION_META}"):
                 raise CorruptState(
                     f"{data_dir} holds partitions ({name}) but no {FOLDER_META}: restore that file from a backup, "
-                    "or start with an empty folder"
+                    "or keep this directory and start with another one"
                 )
         return False
     if meta.cluster_id != cluster_id or meta.broker_id != broker_id:
@@ -111,13 +106,13 @@ def translated(what: str, data_dir: str) -> Iterator[None]:
                 f"{data_dir} cannot be written ({error.strerror}): mount it writable or give this user the right"
             ) from error
         if is_full(error):
-            raise StorageFull(f"the disk is full: {what} failed ({error}); free space or move data away") from error
+            raise StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}") from error
         raise StorageFailed(f"{what} failed: {error}; check the disk") from error
 
 
 def partition_folders(fs: FileSystem, data_dir: str) -> list[str]:
     """Names of folders that look like partitions."""
-    names = [name for name in fs.list_dir(data_dir) if _PARTITION.match(name)]
+    names = [name for name in fs.list_dir(data_dir) if PARTITION_NAME.match(name)]
     return [name for name in names if fs.is_dir(f"{data_dir}/{name}")]
 
 
@@ -126,7 +121,7 @@ def discard_folders(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, 
     them again; `purge_removed` finishes what a crash leaves. One that is not there is fine. Raises `OSError`."""
     doomed = []
     for name, topic_id in folders:
-        target = f"{data_dir}/{name}.{topic_id}.removed"
+        target = f"{data_dir}/{removed_name(name, topic_id)}"
         fs.remove_tree(target)
         with contextlib.suppress(FileNotFoundError):  # somebody has removed it: what was asked for
             fs.rename(f"{data_dir}/{name}", target)
@@ -138,16 +133,30 @@ def discard_folders(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, 
 
 
 def purge_removed(fs: FileSystem, data_dir: str) -> int:
-    """Delete what a crash left half deleted or half made; returns how many folders."""
-    found = [name for name in fs.list_dir(data_dir) if _UNFINISHED.match(name)]
-    for name in found:
-        fs.remove_tree(f"{data_dir}/{name}")
-    return len(found)
+    """Delete partly created and partly deleted directories, and return their number.
+
+    Raises:
+        OSError: One could not be deleted. The others have been.
+    """
+    count, failure = 0, None
+    for name in filter(TEMPORARY_NAME.match, fs.list_dir(data_dir)):
+        path = f"{data_dir}/{name}"
+        try:
+            # The broker never writes records to a `.new` directory, so one that has any is an operator's copy.
+            if fs.is_dir(path) and not (name.endswith(NEW_SUFFIX) and holds_records(fs, path)):
+                fs.remove_tree(path)
+                count += 1
+        except OSError as error:
+            failure = failure or OSError(error.errno, error.strerror or str(error), path)
+    if failure is not None:
+        raise failure
+    return count
 
 
 def holds_records(fs: FileSystem, folder: str) -> bool:
     """Does a partition folder hold any byte of a log?"""
-    return any(name.endswith(".log") and fs.file_size(f"{folder}/{name}") for name in fs.list_dir(folder))
+    names = [name for name in fs.list_dir(folder) if name.endswith(".log") or CUT_SUFFIX in name]
+    return any(fs.file_size(f"{folder}/{name}") for name in names)
 
 
 def set_folder_aside(fs: FileSystem, data_dir: str, name: str) -> str:
@@ -156,7 +165,7 @@ def set_folder_aside(fs: FileSystem, data_dir: str, name: str) -> str:
     shelf = f"{data_dir}/{SET_ASIDE}"
     fs.make_dirs(shelf)
     number = 1
-    while fs.exists(target := f"{shelf}/{name}.{number}"):
+    while fs.exists(target := f"{shelf}/" + with_suffix(name, f".{number}")):
         number += 1
     fs.rename(f"{data_dir}/{name}", target)
     fs.sync_dir(shelf)

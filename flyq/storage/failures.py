@@ -7,7 +7,14 @@ import errno
 from flyq.host.filesystem import NO_ROOM
 from flyq.model.errors import EngineError, StorageFailed, StorageFull
 
+DISK_FULL_ADVICE = "free space by deleting topics or records, or enlarge the disk; do not remove log files by hand"
+
 _NOT_WRITABLE = NO_ROOM | {errno.EROFS, errno.EACCES, errno.EPERM}
+_REJECTED = {
+    errno.EACCES, errno.EBUSY, errno.EEXIST, errno.EINVAL, errno.EISDIR, errno.ELOOP, errno.EMFILE, errno.EMLINK,
+    errno.ENAMETOOLONG, errno.ENFILE, errno.ENOENT, errno.ENOTDIR, errno.ENOTEMPTY, errno.EPERM, errno.EXDEV,
+    None,  # `shutil.rmtree` rejects a symbolic link without an errno
+}  # fmt: skip
 
 
 def is_full(error: OSError) -> bool:
@@ -20,8 +27,14 @@ def cannot_write(error: OSError) -> bool:
     return error.errno in _NOT_WRITABLE
 
 
+def is_disk_failure(error: BaseException) -> bool:
+    """Return whether written data may be lost, as opposed to the OS rejecting a path or running out of a resource."""
+    cause = error.__cause__
+    return isinstance(error, StorageFailed) and not (isinstance(cause, OSError) and cause.errno in _REJECTED)
+
+
 def storage_error(error: OSError, what: str) -> EngineError:
     """`StorageFull` or `StorageFailed` for an error met while doing `what`."""
     if is_full(error):
-        return StorageFull(f"the disk is full: {what} failed ({error}); free space or move data away")
+        return StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}")
     return StorageFailed(f"{what} failed: {error}; the broker must stop, check the disk")

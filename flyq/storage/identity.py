@@ -13,17 +13,19 @@ META_FILE = "partition.meta"
 _KIND = b"FQPM"
 
 
-class PartitionIdentity(msgspec.Struct, frozen=True):
+class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     """Cluster, topic and partition that a folder belongs to. A topic made again has another `topic_id`."""
 
     cluster_id: str
     topic_id: int
     topic: str
     partition: int
+    created_ms: int = 0
+    """The topic's creation time, or 0 if unknown. Distinguishes topics whose id was reused after a metadata loss."""
 
     @property
     def folder_name(self) -> str:
-        """Name of the folder under the data folder."""
+        """The default directory name; see `directory_names`."""
         return f"{self.topic}-{self.partition}"
 
     @property
@@ -53,7 +55,7 @@ def read_identity(fs: FileSystem, folder: str) -> PartitionIdentity:
     try:
         return msgspec.convert(read_checked(fs, path, _KIND), PartitionIdentity)
     except FileNotFoundError:
-        raise ForeignFolder(f"{folder} has no {META_FILE}: it is not a partition of FlyQ; move it away") from None
+        raise ForeignFolder(f"{folder} has no {META_FILE}, so its partition is unknown") from None
     except (CorruptState, msgspec.ValidationError) as error:
         raise ForeignFolder(f"{folder} cannot be identified: {error}") from None
 

@@ -6,9 +6,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import ForeignFolder
+from flyq.model.errors import CorruptState, ForeignFolder
 from flyq.model.ids import PartitionId
 from flyq.storage.data_folder import check_folder_meta, partition_folders, set_folder_aside, write_folder_meta
+from flyq.storage.directory_names import qualified_name
 from flyq.storage.identity import PartitionIdentity, read_identity
 from flyq.storage.manifest import REBUILD_FILE, Manifest
 
@@ -31,7 +32,7 @@ class Inventory(NamedTuple):
 
 def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     """Look at every partition folder. One of another cluster, with a copied or without a readable identity is moved
-    to `set-aside/`, never adopted (B1). Raises `OSError`."""
+    to `set-aside/`, never adopted (B1). Raises `OSError`, and `CorruptState` if two have the same id."""
     found = Inventory({}, [], [])
     for name in partition_folders(fs, data_dir):
         folder = f"{data_dir}/{name}"
@@ -41,6 +42,11 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
             moved_to = set_folder_aside(fs, data_dir, name)
             found.foreign.append(ForeignReport(folder, error.message, moved_to))
             continue
+        if other := found.folders.get(identity.partition_id):
+            raise CorruptState(
+                f"{other} and {folder} both have partition id {identity.partition_id}: move the one that should not "
+                "be served out of the data directory, and keep it"
+            )
         found.folders[identity.partition_id] = folder
         found.identities.append(identity)
     return found
@@ -60,7 +66,7 @@ def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[Parti
 def _checked(identity: PartitionIdentity, name: str, cluster_id: str) -> PartitionIdentity:
     if identity.cluster_id != cluster_id:
         raise ForeignFolder(f"{name} belongs to cluster {identity.cluster_id}, not to {cluster_id}")
-    if identity.folder_name != name:
+    if name not in (identity.folder_name, qualified_name(identity)):
         raise ForeignFolder(f"{name} says that it is {identity.folder_name}: somebody copied or renamed it")
     return identity
 

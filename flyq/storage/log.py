@@ -12,6 +12,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ForeignFolder
 from flyq.model.topic_config import TopicConfig
+from flyq.storage.directory_names import NEW_SUFFIX, removed_name
 from flyq.storage.failures import is_full, storage_error
 from flyq.storage.file_cache import FileCache
 from flyq.storage.identity import META_FILE, PartitionIdentity, check_identity, encode_identity
@@ -24,11 +25,6 @@ from flyq.storage.log_upkeep import LogUpkeep
 from flyq.storage.producer_snapshot import snapshot_path
 from flyq.storage.recovery import Recovery
 from flyq.storage.segment import LOG_SUFFIX, stem_of
-
-NEW_SUFFIX = ".new"
-"""A folder being made; without a crash nobody sees it. Folders of that name hold nothing."""
-REMOVED_SUFFIX = ".removed"
-"""A folder being deleted, `<folder>.<topic id>.removed`: a topic made again never meets it."""
 
 
 class Log(LogRead, LogChange, LogUpkeep, LogCompact):
@@ -134,10 +130,11 @@ class Log(LogRead, LogChange, LogUpkeep, LogCompact):
             self._closed = True
             self._release()
             try:
-                removed = f"{self.folder}.{self.identity.topic_id}{REMOVED_SUFFIX}"
+                parent, slash, name = self.folder.rpartition("/")
+                removed = parent + slash + removed_name(name, self.identity.topic_id)
                 self._fs.remove_tree(removed)
                 self._fs.rename(self.folder, removed)
-                self._fs.sync_dir(self.folder.rpartition("/")[0] or ".")
+                self._fs.sync_dir(parent or ".")
                 self._fs.remove_tree(removed)
             except OSError as error:
                 self._fail(error, "deleting the log")

@@ -7,11 +7,14 @@ modules beside this one; here is their order.
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import NamedTuple
+
+import msgspec
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem, FolderLock
@@ -27,15 +30,18 @@ from flyq.storage.data_folder import (
     set_folder_aside,
     translated,
 )
+from flyq.storage.directory_names import choose_names
 from flyq.storage.file_cache import FileCache
 from flyq.storage.flusher import SYNC_ALL_FROM
-from flyq.storage.identity import PartitionIdentity
+from flyq.storage.identity import PartitionIdentity, write_identity
 from flyq.storage.inventory import open_manifest, own_identities, take_inventory
 from flyq.storage.life import BrokerLife
 from flyq.storage.log import Log
 from flyq.storage.log_types import RecoveryPoint
 from flyq.storage.manifest import Manifest
+from flyq.storage.metadata_index import write_metadata_index
 from flyq.storage.open_report import OpenReport, Wanted
+from flyq.storage.quarantine import list_quarantined, new_quarantine_directory
 from flyq.storage.recovery_points import RecoveryPoints
 from flyq.storage.side_by_side import side_by_side
 
@@ -69,6 +75,10 @@ class LogManager:
         self._open: _Open | None = None
         self._logs: dict[PartitionId, Log] = {}
         self._folders: dict[PartitionId, str] = {}
+        self._found: dict[PartitionId, PartitionIdentity] = {}
+        """Identities of the directories found at startup that are still in place."""
+        self._to_quarantine: dict[PartitionId, str] = {}
+        """Directories that are out of service and still have to be moved to `quarantine/`."""
         self._points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
         self.flush_failed = False
@@ -111,6 +121,7 @@ class LogManager:
                         self._fs, self._data_dir, self._cluster_id, self._broker_id, self._notes.append
                     )
                     life = BrokerLife(self._fs, self._data_dir, tuple(manifest))
+                with contextlib.suppress(OSError):  # `purge` retries and reports the error
                     purge_removed(self._fs, self._data_dir)
             except BaseException:
                 lock.release()
@@ -133,6 +144,7 @@ class LogManager:
                 self._settle_cache()
             inventory = take_inventory(self._fs, self._data_dir, self._cluster_id)
             self._folders = inventory.folders
+            self._found = {identity.partition_id: identity for identity in inventory.identities}
             report = OpenReport(foreign=inventory.foreign, notes=self._notes)
             self._notes = []
             report.unwanted = [identity for identity in inventory.identities if identity.partition_id not in wanted]
@@ -187,10 +199,11 @@ class LogManager:
     def _open_log(
         self, partition: PartitionId, topic: str, config: TopicConfig, recovery: RecoveryPoint, *, names_durable: bool
     ) -> Log:
+        created_ms = self._found[partition].created_ms if partition in self._found else 0
         return Log.open(
             self._fs,
             self._folders[partition],
-            PartitionIdentity(self._cluster_id, partition.topic_id, topic, partition.partition),
+            PartitionIdentity(self._cluster_id, partition.topic_id, topic, partition.partition, created_ms),
             config,
             self._clock,
             recovery=recovery,
@@ -209,13 +222,20 @@ class LogManager:
         """The same for many, side by side and with one write of the manifest. After an error none of them is open."""
         with self._lock, translated("creating a log", self._data_dir):
             manifest, wanted = self._state().manifest, list(logs)
-            for identity, _ in wanted:
+            names = choose_names((identity for identity, _ in wanted), self._fs.list_dir(self._data_dir))
+            owners = {path: partition for partition, path in self._folders.items()}
+            for (identity, _), name in zip(wanted, names, strict=True):
                 manifest.check_new(identity)
-                self._clear_the_way(identity)
+                self._clear_the_way(identity, name, owners)
             self._points.begin_anew([identity.partition_id for identity, _ in wanted], self._sound())
             made: list[Log] = []
+
+            def create_one(number: int) -> None:
+                folder = f"{self._data_dir}/{names[number]}"
+                made.append(Log.create(self._fs, folder, *wanted[number], self._clock, cache=self._cache))
+
             try:
-                made.extend(side_by_side(self._create_folder, wanted, threads))
+                side_by_side(create_one, range(len(wanted)), threads)
                 manifest.enter({identity.partition_id: identity.topic for identity, _ in wanted})
             except (EngineError, OSError):
                 for log in made:
@@ -224,27 +244,24 @@ class LogManager:
             for log in made:
                 self._logs[log.identity.partition_id] = log
                 self._folders[log.identity.partition_id] = log.folder
-            return made
+            return [self._logs[identity.partition_id] for identity, _ in wanted]
 
-    def _create_folder(self, wanted: tuple[PartitionIdentity, TopicConfig]) -> Log:
-        identity, config = wanted
-        folder = f"{self._data_dir}/{identity.folder_name}"
-        return Log.create(self._fs, folder, identity, config, self._clock, cache=self._cache)
-
-    def _clear_the_way(self, identity: PartitionIdentity) -> None:
+    def _clear_the_way(self, identity: PartitionIdentity, name: str, owners: Mapping[str, PartitionId]) -> None:
         """A folder of that name is a leftover: of this partition, when a crash came before the manifest's entry (then
         it is empty by B1), or of an older topic. An empty one goes, any other is put aside."""
-        folder = f"{self._data_dir}/{identity.folder_name}"
-        for partition in [p for p, path in self._folders.items() if path == folder]:
+        folder = f"{self._data_dir}/{name}"
+        if identity.partition_id in self._to_quarantine or folder in self._to_quarantine.values():
+            raise PartitionOffline("a directory with the same name or id has not been moved to quarantine/ yet")
+        if (partition := owners.get(folder)) is not None:
             self._close(partition)
+        if self._fs.exists(folder):
+            if holds_records(self._fs, folder):
+                moved_to = set_folder_aside(self._fs, self._data_dir, name)
+                self._notes.append(f"{folder} was in the way of a new log and was moved to {moved_to}")
+            else:
+                discard_folders(self._fs, self._data_dir, [(name, identity.topic_id)])
+        if partition is not None:
             del self._folders[partition]
-        if not self._fs.exists(folder):
-            return
-        if holds_records(self._fs, folder):
-            moved_to = set_folder_aside(self._fs, self._data_dir, identity.folder_name)
-            self._notes.append(f"{folder} was in the way of a new log and lies in {moved_to} now")
-        else:
-            discard_folders(self._fs, self._data_dir, [(identity.folder_name, identity.topic_id)])
 
     def remove(self, *partitions: PartitionId) -> None:
         """Delete partitions: struck from the manifest, renamed, deleted; a crash between any two steps leaves nothing
@@ -259,6 +276,54 @@ class LogManager:
                 del self._folders[partition]
             for marker in (state.life.unflushed, state.life.lossy, state.life.damaged):
                 marker.discard(partitions)
+
+    def purge(self) -> None:
+        """Finish interrupted deletions. Raises `ReadOnlyFolder`, `StorageFull`, `StorageFailed`."""
+        with self._lock, translated("removing a log", self._data_dir):
+            purge_removed(self._fs, self._data_dir)
+
+    def quarantine(self, *partitions: PartitionId) -> None:
+        """Close the logs and move their directories to `quarantine/`, along with any that an earlier call left.
+
+        Even if the move fails, `remove` and `create` no longer touch these directories. The manifest is unchanged.
+        Raises `ReadOnlyFolder`, `StorageFull`, `StorageFailed`.
+        """
+        with self._lock, translated("quarantining a log", self._data_dir):
+            for partition in partitions:
+                if self._close(partition) is not None:
+                    self._to_quarantine[partition] = self._folders.pop(partition)
+            if not self._to_quarantine:
+                return
+            target = new_quarantine_directory(self._fs, self._data_dir)
+            for partition, folder in list(self._to_quarantine.items()):
+                if self._fs.exists(folder):
+                    self._fs.rename(folder, f"{target}/{folder.rpartition('/')[2]}")
+                del self._to_quarantine[partition]
+            self._fs.sync_dir(target)
+            self._fs.sync_dir(self._data_dir)
+
+    def quarantined(self) -> list[str]:
+        """Return the quarantined directories, moved or not, relative to the data directory. Raises `OSError`."""
+        with self._lock:
+            pending = [folder.rpartition("/")[2] for folder in self._to_quarantine.values()]
+        return pending + list_quarantined(self._fs, self._data_dir)
+
+    def record_creation_times(self, created_ms: Mapping[int, int], threads: int = 4) -> None:
+        """Add the topic's creation time, given by topic id, to each `partition.meta` that was written without it."""
+
+        def record(identity: PartitionIdentity) -> None:
+            updated = msgspec.structs.replace(identity, created_ms=created_ms[identity.topic_id])
+            write_identity(self._fs, self._folders[identity.partition_id], updated)
+            self._found[identity.partition_id] = updated
+
+        with self._lock, translated("updating partition.meta", self._data_dir):
+            missing = [i for i in self._found.values() if not i.created_ms and created_ms.get(i.topic_id)]
+            side_by_side(record, missing, threads)
+
+    def record_metadata_index(self, index: int) -> None:
+        """Store the index of the metadata that the logs follow."""
+        with self._lock, translated("writing the metadata index", self._data_dir):
+            write_metadata_index(self._fs, self._data_dir, index)
 
     def set_aside(self, partition: PartitionId) -> str | None:
         """Take a damaged log out of service: struck from the manifest and moved to `set-aside/`, so that `create` can
@@ -298,6 +363,7 @@ class LogManager:
     def _close(self, partition: PartitionId) -> str | None:
         """Close a log, if it is open; returns its folder, which is known until nothing is left in its place."""
         self._points.forget(partition)
+        self._found.pop(partition, None)
         log = self._logs.pop(partition, None)
         if log is not None:
             log.close(clean=False)

@@ -113,7 +113,7 @@ async def test_a_broker_starts_without_room_for_them(
         assert await fetch_offsets(connection, b"g") == {key: 1}
         member.use(connection)
         assert not (await member.commit((*key, 2)))[0].error
-        assert "logs of committed offsets wait for room" in caplog.text
+        assert "logs of committed offsets cannot be created yet: the disk is full" in caplog.text
         broker.core._room.look()
         await logs_follow(connection, lambda: broker.core.image)
 

@@ -16,6 +16,7 @@ from flyq.storage.data_folder import FOLDER_META
 from flyq.storage.life import CLEAN_FILE, INCARNATION_FILE
 from flyq.storage.manifest import MANIFEST_FILE, REBUILD_FILE
 from flyq.storage.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE
+from flyq.storage.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
 from flyq.storage.scrub_times import SCRUB_FILE
 
 
@@ -56,6 +57,7 @@ def test_foreign_entries_in_a_data_folder_are_named_and_nothing_is_removed(tmp_p
 def test_names_are_those_of_the_storage() -> None:
     written = {ballast.BALLAST_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, FOLDER_META, LOCK, SCRUB_FILE}
+    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
     assert written == data_reset._FILES
 
 

@@ -24,7 +24,7 @@ from flyq.metadata.commands import (
 )
 from flyq.metadata.controller import handle
 from flyq.metadata.delta import delta_between
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.image import MetadataImage, TopicState
 from flyq.metadata.replay import replay
 from flyq.model.errors import (
     BrokerShuttingDown,
@@ -62,6 +62,7 @@ class Cluster:
         self.folder = folder
         self.image = MetadataImage(CLUSTER)
         self.index = 0
+        self.deleted: dict[int, TopicState] = {}
         self.manager: PartitionManager | None = None
         self.fatal: list[FlyqError] = []
         self.topic_defaults: dict[str, str] = {}
@@ -72,6 +73,8 @@ class Cluster:
         self.index += 1
         records, reply = handle(before, self.index, command)  # type: ignore[arg-type]
         assert records, reply
+        if isinstance(command, DeleteTopic):
+            self.deleted[command.topic_id] = before.topics_by_id[command.topic_id]
         for record in records:
             self.image = replay(self.image, self.index, record)
         if self.manager is not None:
@@ -100,7 +103,7 @@ class Cluster:
             housekeeping_seconds=3600,
         )
         await self.manager.open(self.image if known is None else known)
-        await self.manager.settle(self.image)
+        await self.manager.settle(self.image, deleted=self.deleted)
         try:
             yield self.manager
         finally:
@@ -433,3 +436,82 @@ async def test_a_full_disk_does_not_keep_a_broker_with_deleted_topics_from_start
             patch.undo()
             await manager.housekeeping()
             assert not (tmp_path / "orders-0").exists()
+
+
+# -- metadata that does not match the directories ---------------------------------------------------------
+
+
+async def write_orders(folder: Path, created_ms: int = 1) -> PartitionId:
+    cluster = Cluster(folder)
+    partition = PartitionId(cluster.apply(CreateTopic("orders", 1, 1, {}, created_ms)), 0)
+    async with cluster.running() as manager:
+        await append(manager.get(partition), b"original")
+    return partition
+
+
+def holds_original(directory: Path) -> bool:
+    return b"original" in (directory / f"{0:020}.log").read_bytes()
+
+
+@pytest.mark.parametrize("name", ["orders", "other"])
+@pytest.mark.parametrize("when", ["created before the start", "deleted before the start", "created later"])
+async def test_a_topic_that_reuses_an_id_never_gets_the_old_data(tmp_path: Path, name: str, when: str) -> None:
+    partition = await write_orders(tmp_path)
+    cluster, create = Cluster(tmp_path), CreateTopic(name, 1, 1, {}, 2)
+    if when != "created later":
+        assert cluster.apply(create) == partition.topic_id
+    if when == "deleted before the start":
+        cluster.apply(DeleteTopic(partition.topic_id))
+    async with cluster.running() as manager:
+        assert manager.quarantined == ["quarantine/1/orders-0"]
+        assert not manager.partitions
+        if when == "created later":
+            cluster.apply(create)
+            await manager.wait_until_serving([partition], 5)
+            assert manager.get(partition).log_end_offset == 0
+        if when != "deleted before the start":
+            cluster.apply(DeleteTopic(partition.topic_id))
+            await manager.wait_applied(5)
+        assert holds_original(tmp_path / "quarantine/1/orders-0")
+        (tmp_path / "quarantine/1/orders-0").rename(tmp_path / "archive")
+        await manager.housekeeping()
+        assert not manager.quarantined
+
+
+async def test_a_directory_that_cannot_be_quarantined_is_left_alone(tmp_path: Path) -> None:
+    await write_orders(tmp_path)
+    (tmp_path / "quarantine").touch()
+    cluster = Cluster(tmp_path)
+    async with cluster.running() as manager:
+        assert manager.quarantined == ["orders-0"]
+        topic = cluster.create("orders", 1)
+        await manager.wait_applied(5)
+        assert list(manager.offline) == [PartitionId(topic, 0)]
+        cluster.apply(DeleteTopic(topic))
+        await manager.wait_applied(5)
+        (tmp_path / "quarantine").unlink()
+        await manager.housekeeping()
+    assert holds_original(tmp_path / "quarantine/1/orders-0")
+    assert not cluster.fatal
+
+
+async def test_a_directory_without_a_creation_time_is_adopted_once(tmp_path: Path) -> None:
+    await write_orders(tmp_path, created_ms=0)
+    for created_ms, quarantined in ((5, False), (5, False), (6, True)):
+        cluster = Cluster(tmp_path)
+        cluster.apply(CreateTopic("orders", 1, 1, {}, created_ms))
+        async with cluster.running() as manager:
+            assert bool(manager.quarantined) == quarantined
+
+
+async def test_a_replica_with_a_newer_epoch_is_quarantined(of_two: tuple[Cluster, PartitionId]) -> None:
+    cluster, partition = of_two
+    async with cluster.running() as manager:
+        log = manager.local(partition).log
+        log.begin_epoch(9)
+        data = build_batch([Message(b"original")], now_ms=NOW)
+        log.prepare_append(len(data), NOW)
+        log.append(data, list(iter_headers(data)), 9, NOW)
+    async with cluster.running() as manager:
+        assert "leader epoch 9" in manager.offline[partition].message
+    assert holds_original(cluster.folder / "quarantine/1/orders-0")

@@ -1,0 +1,79 @@
+"""Refuse to start when the cluster's metadata is older than this broker's partitions.
+
+Old metadata has old retention settings, leader epochs and in-sync sets, and acting on any of them can delete records.
+The check runs before the broker registers, so putting the current `raft/` back undoes the mistake completely.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Callable
+
+from flyq.host.filesystem import FileSystem
+from flyq.metadata.image import MetadataImage
+from flyq.model.errors import CorruptState, FlyqError, OutcomeUnknown
+from flyq.raft.seam import Consensus
+from flyq.storage.data_folder import translated
+from flyq.storage.life import MAX_TRIED
+from flyq.storage.manager import LogManager
+from flyq.storage.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, read_metadata_index
+
+_log = logging.getLogger("flyq.broker")
+
+_RETRY_SECONDS = 0.2
+
+
+@contextlib.asynccontextmanager
+async def rollback_check(
+    fs: FileSystem, logs: LogManager, broker_id: int, consensus: Consensus, image: Callable[[], MetadataImage]
+) -> AsyncIterator[None]:
+    """Check the metadata on entry. The body registers the broker; an operator's override is removed after it.
+
+    Raises:
+        CorruptState: The metadata was rolled back and no operator has accepted that.
+    """
+    data_dir, tried = logs.data_dir, logs.life.tried
+    with translated("reading the metadata index", data_dir):
+        index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
+        accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
+    # `tried` starts with the last incarnation that was registered, unless it has overflowed.
+    incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED else 0
+
+    def is_older() -> bool:
+        broker = image().brokers.get(broker_id)
+        return image().index < index or (broker.incarnation if broker else 0) < incarnation
+
+    if is_older():
+        await _catch_up(consensus)
+    if is_older():
+        # Metadata that has never known this broker assigns it nothing, so all its partitions are quarantined.
+        if broker_id in image().brokers and logs.owned and not accepted:
+            raise CorruptState(
+                f"the cluster metadata is older than the partitions in {data_dir}, as if raft/ had been restored from "
+                "an old copy; starting could delete records. See docs/runbook.md#quarantined"
+            )
+        _log.warning("starting with metadata that is older than the data in %s", data_dir)
+        await asyncio.to_thread(_remove, fs, data_dir, METADATA_INDEX_FILE)
+    yield
+    if accepted:
+        await asyncio.to_thread(_remove, fs, data_dir, ACCEPT_OLDER_FILE)
+
+
+async def _catch_up(consensus: Consensus) -> None:
+    while True:
+        try:
+            await consensus.barrier()
+        except FlyqError as error:
+            if not (error.retriable or isinstance(error, OutcomeUnknown)):
+                raise
+            await asyncio.sleep(_RETRY_SECONDS)
+        else:
+            return
+
+
+def _remove(fs: FileSystem, data_dir: str, name: str) -> None:
+    with translated(f"removing {name}", data_dir):
+        fs.unlink(f"{data_dir}/{name}")
+        fs.sync_dir(data_dir)
