@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime
 import shutil
+import ssl
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -35,7 +36,9 @@ def renew(directory: Path, old: str = "", new: str = "") -> None:
 
 
 async def presented(secure: Any) -> bytes:
-    connection = await secure.open(secure.admin_login)
+    context = secure.tls
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13
+    connection = await secure.open(secure.admin_login, context)
     certificate = connection.certificate
     connection.abort()
     return certificate
