@@ -39,6 +39,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     disk_total: int | None = None
     warnings: Sequence[str] = ()
     brokers: Sequence[int] = ()
+    producer_limits: Sequence[str] = ()
+    """Partitions whose producer limit can fail a send, each with the reason."""
     quarantined: Sequence[str] = ()
     """Partition directories that the metadata does not account for."""
     removal_errors: Sequence[str] = ()
@@ -99,6 +101,7 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
     for error in facts.removal_errors[:_SHOWN]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted topic: {error}"))
+    found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_SHOWN]]
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         found.append(Reason(reasons.DISK_FULL, f"the disk is nearly full: {free} of {total} are free"))

@@ -333,6 +333,10 @@ class BrokerCore:
             return []
         return [f"{p.topic}-{p.id.partition}: {p.damage}" for p in self._partitions.partitions if p.damage]
 
+    def _producer_limits(self) -> list[str]:
+        partitions = () if self._partitions is None else self._partitions.partitions
+        return [f"{p.topic}-{p.id.partition}: {problem}" for p in partitions if (problem := p.producer_limit_problem)]
+
     @property
     def leader(self) -> int | None:
         """Who leads the metadata."""
@@ -348,6 +352,7 @@ class BrokerCore:
             leader=self.leader,
             offline={partition: error.message for partition, error in self.offline.items()},
             damaged=self.damaged,
+            producer_limits=self._producer_limits(),
             quarantined=self._partitions.quarantined if self._partitions is not None else (),
             removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
             apart=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),

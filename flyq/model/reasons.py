@@ -20,6 +20,7 @@ UNDER_MIN_ISR = "under-min-isr"
 UNDER_REPLICATED = "under-replicated"
 FOLLOWER_LAG = "follower-lag"
 DAMAGED_DATA = "damaged-data"
+PRODUCER_LIMIT = "producer-limit"
 QUARANTINED = "quarantined"
 REMOVAL_FAILED = "removal-failed"
 

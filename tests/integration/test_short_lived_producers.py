@@ -1,0 +1,60 @@
+"""Short-lived producers neither block others nor cause duplicates."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+import flyq
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.client.sequences import Identity, Sequencer
+from flyq.storage.producer_state import ProducerTable
+
+LIMIT = 4
+
+
+@pytest.fixture
+async def broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Broker]:
+    monkeypatch.setattr(ProducerTable.__init__, "__defaults__", (LIMIT,))
+    config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
+    async with Broker(config) as running:
+        async with flyq.connect(running.address) as client:
+            await client.admin.create_topics(["t"])
+        yield running
+
+
+async def send_once(client: flyq.Client) -> int:
+    async with client.producer(delivery_timeout_ms=20_000) as producer:
+        return (await producer.send_and_wait("t", b"v")).offset
+
+
+async def test_closed_producers_of_one_client_take_no_room(broker: Broker) -> None:
+    async with flyq.connect(broker.address) as client:
+        offsets: list[int] = []
+        for _ in range(10):
+            offsets += await asyncio.gather(*(send_once(client) for _ in range(LIMIT - 1)))
+        assert sorted(offsets) == list(range(10 * (LIMIT - 1)))
+        assert await client.admin.describe_health() == {1: []}
+
+
+async def test_new_and_evicted_producers_can_write(broker: Broker) -> None:
+    async with flyq.connect(broker.address) as client, client.producer() as idle:
+        await idle.send_and_wait("t", b"v")
+        await send_once(client)
+        for offset in range(2, 10):
+            async with flyq.connect(broker.address) as other:
+                assert await send_once(other) == offset
+        assert (await idle.send_and_wait("t", b"v")).offset == 10
+        assert await send_once(client) == 11, "the spare id was evicted too"
+        assert f"t-0: {LIMIT} producers were seen" in str(await client.admin.describe_health())
+
+
+@pytest.mark.parametrize(("epoch", "spare"), [(32_766, Identity(7, 32_767)), (32_767, None)])
+def test_an_id_is_released_once_and_only_with_an_unused_epoch(epoch: int, spare: Identity | None) -> None:
+    sequencer = Sequencer()
+    sequencer.learned(Identity(7, epoch))
+    assert [sequencer.release(), sequencer.release()] == [spare, None]
