@@ -139,6 +139,8 @@ class GroupConsumer(Consumer):
         await super().assign(partitions)
 
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
+        partitions = list(partitions)
+        await self._life.refresh(topic for topic, _ in partitions)
         wanted = await self._topic_ids(partitions)
         self._life.finish()
         await self._life.assign(wanted)

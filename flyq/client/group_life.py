@@ -102,11 +102,15 @@ class GroupLife:
             raise self.rebalance.refused
         self._loop.call_later(_LISTENER_DELAY, self.rebalance.listening.set)
 
+    async def refresh(self, topics: Iterable[str]) -> None:
+        """Refresh cached topics, which may have grown or been recreated. During an outage the cache is used."""
+        if cached := {name for name in topics if name in self._cluster.cache.topics}:
+            with suppress(FlyqError):
+                await self._cluster.refresh(cached)
+
     async def _prepare(self, topics: list[str]) -> dict[str, TopicView]:
         """Look up newly subscribed topics and fix the group's starting point in all their partitions."""
-        if cached := [name for name in topics if name in self._cluster.cache.topics]:
-            with suppress(FlyqError):  # with stale metadata, more partitions count as new: nothing is skipped
-                await self._cluster.refresh(cached)
+        await self.refresh(topics)
         views = {name: await self._cluster.topic(name) for name in topics}
         await self._store_start(
             {

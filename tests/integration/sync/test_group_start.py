@@ -91,6 +91,17 @@ def test_worker_is_killed_before_its_first_commit(
         assert read(consumer, 1) == [b"after"]
 
 
+def test_an_assigned_topic_was_recreated_by_another_client(client: sync.Client, address: str, topic: str) -> None:
+    settings: dict[str, Any] = {"partitions": [TopicPartition(topic, 0)], "group_id": topic}
+    with client.consumer(**settings):
+        pass
+    with sync.connect(address) as other:
+        change(other, topic, "recreate", 1)
+    write(address, topic, 1, b"after")
+    with client.consumer(**settings) as consumer:
+        assert read(consumer, 1) == [b"after"]
+
+
 def test_a_start_offset_is_not_a_commit(client: sync.Client, address: str, topic: str) -> None:
     write(address, topic, 1, b"before")
     settings: dict[str, Any] = {"group_id": topic, "enable_auto_commit": False}
