@@ -178,7 +178,6 @@ class TopicChanges:
     @contextlib.asynccontextmanager
     async def _members_stopped_in_odd_cycles(self) -> AsyncIterator[None]:
         if self.cycles % 2:
-            await self._send()  # Stop with handlers in flight.
             await self._stop_members()
         yield
         await self._start_members()
