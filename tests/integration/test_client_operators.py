@@ -76,7 +76,7 @@ async def test_holes_are_stepped_over(pair: tuple[FakeBroker, FakeBroker], clien
     fill(log, 700)
     assert (await stand(client, {TPS[0]: 1}))[TPS[0]] == Standing(0, 12, 11, 700)
     log.append(bytes(hole_batch(0, 4, 1)))
-    assert (await stand(client, {TPS[0]: 12}))[TPS[0]] == Standing(0, 17, 5, None)
+    assert (await stand(client, {TPS[0]: 12}))[TPS[0]] == Standing(0, 17, 0, None), "no record is left"
 
 
 async def test_large_batches_come_in_turn(pair: tuple[FakeBroker, FakeBroker]) -> None:
