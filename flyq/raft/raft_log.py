@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from flyq.raft.journal_format import Entry
 
@@ -15,6 +15,11 @@ def cost(entry: Entry) -> int:
     return len(entry.command) + ENTRY_COST
 
 
+def total_cost(entries: Sequence[Entry]) -> int:
+    """The sum of `cost`, without a call for each entry."""
+    return sum([len(entry.command) for entry in entries]) + len(entries) * ENTRY_COST
+
+
 class RaftLog:
     """Invariant: `entries[i].index == base_index + 1 + i`. `base` is the entry before the first (0, 0 at first)."""
 
@@ -22,16 +27,11 @@ class RaftLog:
         self.base_index = base_index
         self.base_term = base_term
         self._entries = list(entries)
+        self._update_last()
 
-    @property
-    def last_index(self) -> int:
-        """Index of the last entry, or of the base."""
-        return self.base_index + len(self._entries)
-
-    @property
-    def last_term(self) -> int:
-        """Its term."""
-        return self._entries[-1].term if self._entries else self.base_term
+    def _update_last(self) -> None:
+        self.last_index = self.base_index + len(self._entries)
+        self.last_term = self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: int) -> int | None:
         """Term of an entry or of the base; None outside."""
@@ -46,6 +46,7 @@ class RaftLog:
         if entry.index != self.last_index + 1 or entry.term < self.last_term:
             raise ValueError(f"entry {entry.index} of term {entry.term} does not follow {self.last_index}")
         self._entries.append(entry)
+        self.last_index, self.last_term = entry.index, entry.term
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
         """Entries `first` to `last`, both held."""
@@ -59,7 +60,7 @@ class RaftLog:
         size, stop = 0, at
         end = min(len(self._entries), at + max_entries)
         while stop < end:
-            more = cost(self._entries[stop])
+            more = len(self._entries[stop].command) + ENTRY_COST
             if size + more > max_bytes and stop > at:
                 break
             size += more
@@ -69,6 +70,7 @@ class RaftLog:
     def truncate_from(self, index: int) -> None:
         """Forget the entries from `index` on."""
         del self._entries[index - self.base_index - 1 :]
+        self._update_last()
 
     def first_of_term_at(self, index: int) -> int:
         """The first index of the run of one term that holds `index`."""
@@ -99,3 +101,4 @@ class RaftLog:
         """Start over, empty, behind a snapshot."""
         self.base_index, self.base_term = index, term
         self._entries.clear()
+        self._update_last()

@@ -114,7 +114,7 @@ class Bench:
     def _vote(self, *, pre: bool) -> None:
         for peer in self.machine.others:
             if self.machine.role is not Role.LEADER:
-                reply = VoteReply(self.machine.term, self.machine._round, pre, True)
+                reply = VoteReply(self.machine.term, self.machine._election.round, pre, True)
                 self.receive(peer, reply)
 
     def propose(self, ticket: int, command: bytes = b"command", expires_in_ms: int = 10**6) -> None:

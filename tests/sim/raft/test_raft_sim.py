@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.sim.raft.mutants import MUTANTS, hunt
+from tests.sim.raft.mutants import EDITS, MUTANTS, hunt
 from tests.sim.raft.run import run_seed
 
 FIRST = int(time.time()) * 1000 % 10**10
@@ -48,6 +48,14 @@ def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
 )
 def test_found(seed: int, story: str) -> None:
     assert run_seed(seed).checker.acknowledged, story
+
+
+@pytest.mark.parametrize("name", EDITS)
+def test_every_mutant_applies_to_the_current_source(name: str) -> None:
+    edit = EDITS[name]
+    original = getattr(edit.owner, edit.method)
+    with edit.applied():
+        assert getattr(edit.owner, edit.method) is not original
 
 
 @pytest.mark.parametrize("name", random.Random(FIRST).sample(QUICK, 3))

@@ -30,7 +30,7 @@ from flyq.raft import cluster as cluster_module
 from flyq.raft import messages, rejoin
 from flyq.raft.cluster import ClusterNode
 from flyq.raft.cluster_disk import DiskWatch
-from flyq.raft.machine_types import NoteCommit, RaftConfig, Stalled, StepDone
+from flyq.raft.machine_types import NoteCommit, RaftConfig, Role, Stalled, StepDone
 from flyq.raft.member_store import ACCEPT_LOSS_FILE, MemberStore
 from flyq.raft.seam import Applied
 from tests.support.raft_hub import Hub
@@ -110,7 +110,7 @@ class Group:
     async def settled(self, node: ClusterNode) -> None:
         """Its writer has done everything: what was confirmed may have been so by the others' disks (RF1)."""
         machine = node.driver.engine.machine
-        await asyncio.wait_for(node.driver.until(lambda: not machine._pending), TIMEOUT)
+        await asyncio.wait_for(node.driver.until(lambda: not machine._state._in_flight), TIMEOUT)
 
     def follower(self, leader: ClusterNode) -> ClusterNode:
         return self.nodes[(leader.node_id + 1) % len(self.voters)]
@@ -603,6 +603,24 @@ async def test_a_foreign_folder_is_refused_and_the_port_is_free_again(group: Gro
         await group.make(0).start()
     assert group.hub.ports == {}
     await group.nodes[0].stop()
+
+
+async def test_a_stopping_leader_stays_until_its_vote_has_elected_the_successor(group: Group) -> None:
+    """The followers cannot reach each other, as just after a start, so the old leader's vote decides."""
+    await group.start(times={"election_min_ms": 60_000, "election_max_ms": 70_000, "fallback_ms": 70_000})
+    leader = await group.leader()
+    await leader.propose(b"x")
+    await group.settled(leader)
+    one, other = (n for n in group.voters if n != leader.node_id)
+    group.hub.cut |= {(one, other), (other, one)}
+    disk_resumed = threading.Event()
+    group.disks[leader.node_id].on_operation = lambda kind, path: disk_resumed.wait(TIMEOUT)
+    stopping = asyncio.create_task(leader.stop())
+    await group.until(lambda: leader.status().role is not Role.LEADER)
+    disk_resumed.set()
+    await asyncio.wait_for(stopping, TIMEOUT)
+    assert Role.LEADER in {group.nodes[n].status().role for n in (one, other)}
+    group.hub.heal()
 
 
 async def test_a_group_of_five_lives_with_two_away() -> None:

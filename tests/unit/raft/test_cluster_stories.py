@@ -3,16 +3,16 @@ checker of the simulation looks at every step (two leaders, lost or doubled comm
 
 from __future__ import annotations
 
+import copy
 import errno
 
 import pytest
 
-from flyq.raft.machine import Machine
 from flyq.raft.machine_types import Received, Role, TransferRequest
 from flyq.raft.messages import AppendReply
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, quiet
-from tests.sim.raft.mutants import OldRepliesCount, RejoinAsksAMajority
+from tests.sim.raft.mutants import OLD_REPLIES_COUNT, REJOIN_ASKS_ONE_PEER
 from tests.sim.raft.node import FOLDER, Node
 
 
@@ -224,10 +224,10 @@ def test_a_wiped_leader_comes_back_as_a_follower() -> None:
     c.heal()
 
 
-def late_reply(make: type[Machine]) -> Cluster:
+def late_reply() -> Cluster:
     """A leader and one follower are alone with commands that are replaced later; the follower's answer from that time
     reaches the leader when it leads again, in a later term."""
-    c = Cluster(7, make, world=quiet(5))
+    c = Cluster(7, world=quiet(5))
     c.world.snapshot_every = 10_000
     c.run_for(6000)
     first, late, *others = leading(c), *followers(c)
@@ -253,19 +253,19 @@ def late_reply(make: type[Machine]) -> Cluster:
 
 def test_an_answer_of_an_older_term_changes_nothing() -> None:
     """RF6."""
-    late_reply(Machine).heal()
+    late_reply().heal()
 
 
 def test_an_answer_of_an_older_term_would_count_what_is_not_there() -> None:
     """The same with the rule switched off."""
-    with pytest.raises(AssertionError, match="its disk has it not"):
-        late_reply(OldRepliesCount)
+    with pytest.raises(AssertionError, match="its disk has it not"), OLD_REPLIES_COUNT.applied():
+        late_reply()
 
 
-def forgotten_majority(make: type[Machine]) -> Cluster:
+def forgotten_majority() -> Cluster:
     """An old leader sleeps with commands that nobody else has, and the two others go on. Then one of them is wiped, the
     other cut off, and the old leader wakes up and meets the wiped one."""
-    c = Cluster(8, make, world=quiet())
+    c = Cluster(8, world=quiet())
     c.run_for(6000)
     old = leading(c)
     keeper, lost = followers(c)
@@ -289,14 +289,14 @@ def forgotten_majority(make: type[Machine]) -> Cluster:
 
 def test_a_wiped_node_does_not_help_an_old_leader_to_forget() -> None:
     """RF18: it asks all others, and not only those whom it meets."""
-    c = forgotten_majority(Machine)
+    c = forgotten_majority()
     c.heal()
 
 
 def test_a_wiped_node_that_asked_only_some_would_have_helped() -> None:
     """The same with the rule switched off: what the two others committed is replaced."""
-    with pytest.raises(AssertionError):
-        forgotten_majority(RejoinAsksAMajority)
+    with pytest.raises(AssertionError), REJOIN_ASKS_ONE_PEER.applied():
+        forgotten_majority()
 
 
 def test_two_wiped_of_five_come_back() -> None:
@@ -333,9 +333,9 @@ def test_a_late_node_gets_a_snapshot_although_the_leader_changes_in_the_middle()
     old = leading(c)
     for _ in range(400):
         c.run_for(5)
-        if len(late.machine._arrived) >= 16:
+        if len(late.machine._follower._snapshot_bytes) >= 16:
             break
-    assert len(late.machine._arrived) >= 16
+    assert len(late.machine._follower._snapshot_bytes) >= 16
     c.give(old, TransferRequest(next(node.number for node in others if node is not old)))
     c.run_for(15_000)
     assert leading(c) is not old
@@ -355,6 +355,7 @@ def test_a_folder_from_a_backup_is_sent_into_rejoin() -> None:
     node.fs, node.incarnation = backup, incarnation - 1  # a start makes it the old one again
     node.fs.kill()
     node.full_on_disk = False  # the checker is told that this disk has gone back
+    c.checker.wiped[node.number] = [copy.deepcopy(node.disk)]  # it counts until the leader sees the restart
     seen_in_rejoin = False
     for _ in range(1000):
         c.run_for(10)

@@ -32,9 +32,9 @@ def test_one_nodes_vote_given_twice_does_not_elect() -> None:
     bench = Bench(5)
     bench.wait(1000)
     for peer in (1, 2):
-        bench.receive(peer, VoteReply(0, bench.machine._round, True, True))
+        bench.receive(peer, VoteReply(0, bench.machine._election.round, True, True))
     bench.write()
-    vote = VoteReply(1, bench.machine._round, False, True)
+    vote = VoteReply(1, bench.machine._election.round, False, True)
     bench.receive(1, vote, vote, vote)
     assert bench.machine.role is Role.CANDIDATE
     bench.receive(2, vote)
@@ -90,6 +90,7 @@ def test_who_hears_a_leader_does_not_vote_unless_the_leader_asked_for_it(pre: bo
     bench = follower(1)
     bench.sleep(900)
     bench.receive(2, ask(9, pre=pre))
+    bench.write()
     assert not bench.take(VoteReply)[-1].granted
     assert bench.machine.term == 1
     bench.receive(2, ask(9, transfer=True))
@@ -140,7 +141,7 @@ def test_nobody_campaigns_while_an_own_term_or_vote_is_being_written() -> None:
 def test_a_candidate_asks_for_votes_when_its_own_is_durable() -> None:
     bench = Bench()
     bench.wait(1000)
-    bench.receive(1, VoteReply(0, bench.machine._round, True, True))
+    bench.receive(1, VoteReply(0, bench.machine._election.round, True, True))
     bench.take(VoteRequest)
     bench.wait(1900)
     assert bench.take(VoteRequest) == []
