@@ -187,6 +187,8 @@ class Cluster:
         ready = machine.ready()
         self._check_role(node)
         self._take_steps(node, ready)
+        early = node.disk.snapshot < machine.log.base_index <= ready.commit
+        demand(not early, f"RF9: node {node.number} commits a snapshot that is not durable")
         if machine.role is Role.LEADER:
             self._check_matches(machine)
             self._check_lease(node)
