@@ -10,7 +10,7 @@ import msgspec
 from flyq.model.errors import CorruptLog
 from flyq.model.limits import MIB
 from flyq.model.topic_config import FOREVER
-from flyq.storage.compaction import CompactionPass, PassSource, Prepared
+from flyq.storage.compaction import Abandoned, CompactionPass, PassSource, Prepared
 from flyq.storage.compaction_choice import CompactionView, compactable, expired_below, marks_after
 from flyq.storage.compaction_outlook import Outlook, outlook_of
 from flyq.storage.failures import is_full
@@ -75,12 +75,12 @@ class LogCompact(LogCut):
         keep_free: int = KEEP_FREE,
     ) -> CompactionPass:
         """Worker: a pass over the oldest `count` segments of a `compaction_view`. `salt` is random. Raises `LogClosed`,
-        `CorruptLog`, `StorageFull`, `StorageFailed`; `ValueError` if that many may not be compacted."""
+        `CorruptLog`, `StorageFull`, `StorageFailed`; `Abandoned` if retention has left fewer since."""
         self._settle_last_swap()
         segments, state, config = self._segments, self._state, self.config
         found = compactable([segment.info for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
-            raise ValueError(f"{len(found)} segments may be compacted, not {count}")
+            raise Abandoned(f"{len(found)} segments may be compacted, not {count}")
         return CompactionPass(
             PassSource(
                 self._fs,
