@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from flyq.host.filesystem import FileSystem
+from flyq.metadata.commands import MAX_PRODUCER_IDS_PER_BLOCK, AllocateProducerIds, encode_command
 from flyq.metadata.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, OutcomeUnknown
 from flyq.raft.seam import Consensus
@@ -23,6 +24,8 @@ from flyq.storage.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, 
 _log = logging.getLogger("flyq.broker")
 
 _RETRY_SECONDS = 0.2
+_MAX_SKIPPED_BLOCKS = 1000
+"""Bounds the startup time if a log holds a producer id that no broker allocated."""
 
 
 @contextlib.asynccontextmanager
@@ -45,8 +48,8 @@ async def rollback_check(
         broker = image().brokers.get(broker_id)
         return image().index < index or (broker.incarnation if broker else 0) < incarnation
 
-    if is_older():
-        await _catch_up(consensus)
+    if is_older() or accepted:
+        await _retry(consensus.barrier)
     if is_older():
         # Metadata that has never known this broker assigns it nothing, so all its partitions are quarantined.
         if broker_id in image().brokers and logs.owned and not accepted:
@@ -56,15 +59,27 @@ async def rollback_check(
             )
         _log.warning("starting with metadata that is older than the data in %s", data_dir)
         await asyncio.to_thread(_remove, fs, data_dir, METADATA_INDEX_FILE)
+    if accepted:
+        await _skip_producer_ids(logs, broker_id, consensus, image().producers.next_id)
     yield
     if accepted:
         await asyncio.to_thread(_remove, fs, data_dir, ACCEPT_OLDER_FILE)
 
 
-async def _catch_up(consensus: Consensus) -> None:
+async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consensus, next_id: int) -> None:
+    """Allocate past the ids in use: a new producer with such an id would have its records dropped as duplicates."""
+    highest = max([next_id, *(max(log.producers, default=0) for log in logs.logs.values())])
+    # One extra block covers ids that only other brokers have seen.
+    blocks = (highest - next_id) // MAX_PRODUCER_IDS_PER_BLOCK + 2
+    command = encode_command(AllocateProducerIds(broker_id, MAX_PRODUCER_IDS_PER_BLOCK))
+    for _ in range(min(blocks, _MAX_SKIPPED_BLOCKS)):
+        await _retry(lambda: consensus.propose(command))
+
+
+async def _retry(call: Callable[[], Awaitable[object]]) -> None:
     while True:
         try:
-            await consensus.barrier()
+            await call()
         except FlyqError as error:
             if not (error.retriable or isinstance(error, OutcomeUnknown)):
                 raise

@@ -104,6 +104,8 @@ class PartitionManager(PartitionDirectory):
         self._cluster_id = cluster_id
         self._folders = Folders(self.context)
         self._found: list[PartitionIdentity] = []
+        self._ahead_of_metadata: set[PartitionId] = set()
+        """Offline partitions whose log has a newer leader epoch than the metadata."""
         self._uncreated: set[PartitionId] = set()
         """Offline partitions whose creation failed and is retried."""
         self._unrecorded_index = 0
@@ -185,6 +187,9 @@ class PartitionManager(PartitionDirectory):
                 self.report.logs.pop(identity.partition_id, None)
                 if identity.partition_id in wanted:
                     self.offline[identity.partition_id] = PartitionOffline(f"its directory is quarantined: {reason}")
+        self._ahead_of_metadata = set(plan.offline)
+        for partition, reason in plan.offline.items():
+            self.offline[partition] = PartitionOffline(f"{reason}; see docs/runbook.md#quarantined")
         await self._folders.purge()
         await self._folders.quarantine(plan.quarantine)
         if plan.delete:
@@ -257,7 +262,7 @@ class PartitionManager(PartitionDirectory):
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
         """S4: a copy that nobody counts on is filled anew (M1); of one that an operator chose, what is whole counts."""
         state, topic = self._image.partition(partition_id), self._image.topic_by_id(partition_id.topic_id)
-        if state is None or topic is None or partition_id in self._uncreated:
+        if state is None or topic is None or partition_id in self._uncreated or partition_id in self._ahead_of_metadata:
             return
         if state.leader == self._broker_id and state.recovery_epoch == state.leader_epoch:
             opened = await self._folders.accept_loss(partition_id, topic.name, self._config(topic))

@@ -17,10 +17,11 @@ from flyq.storage.log import Log
 
 
 class Reconciliation(NamedTuple):
-    """Directories to delete, and directories to quarantine with the reason. All others are kept."""
+    """Partitions to delete, to quarantine, and to keep offline, with reasons. All others are served."""
 
     delete: list[PartitionId]
     quarantine: dict[PartitionId, str]
+    offline: dict[PartitionId, str]
 
 
 def reconcile(
@@ -39,13 +40,18 @@ def reconcile(
         deleted: Topics whose deletion this broker has applied, by id.
         broker_id: This broker.
     """
-    result = Reconciliation([], {})
+    result = Reconciliation([], {}, {})
     for identity in found:
         partition = identity.partition_id
+        log, state = logs.get(partition), image.partition(partition)
         if _is_replica_of(identity, deleted.get(identity.topic_id), broker_id):
             result.delete.append(partition)
-        elif reason := _mismatch(identity, logs.get(partition), image, broker_id):
+        elif reason := _mismatch(identity, log, image, broker_id):
             result.quarantine[partition] = reason
+        elif log is not None and state is not None and log.leader_epochs.latest > state.leader_epoch:
+            reason = f"its log has leader epoch {log.leader_epochs.latest}, but the metadata only {state.leader_epoch}"
+            # Replication could truncate such a log. A single replica only has to wait for a higher epoch.
+            (result.quarantine if len(state.replicas) > 1 else result.offline)[partition] = reason
     return result
 
 
@@ -69,10 +75,6 @@ def _mismatch(identity: PartitionIdentity, log: Log | None, image: MetadataImage
         ):
             return "it holds committed offsets that the metadata lacks"
         return ""
-    state = image.partition(identity.partition_id)
-    if state is None or not _is_replica_of(identity, image.topic_by_id(identity.topic_id), broker_id):
+    if not _is_replica_of(identity, image.topic_by_id(identity.topic_id), broker_id):
         return "the metadata neither assigns it to this broker nor records its deletion"
-    # Replication would truncate such a log. A single replica is never truncated, so it stays readable.
-    if log is not None and len(state.replicas) > 1 and log.leader_epochs.latest > state.leader_epoch:
-        return f"it has leader epoch {log.leader_epochs.latest}, but the metadata has only {state.leader_epoch}"
     return ""

@@ -192,6 +192,22 @@ async def test_older_metadata_is_refused_until_the_current_one_is_back(data: Pat
         assert await first_value(client, "new") == b"new"
 
 
+async def test_a_log_with_a_newer_epoch_is_offline_until_the_metadata_catches_up(data: Path, tmp_path: Path) -> None:
+    async with running(data) as (_, client):
+        await create(client, "orders")
+    shutil.copytree(data / "raft", tmp_path / "copy")
+    for _ in range(2):
+        async with running(data) as (_, client):
+            await send(client, "orders", b"later")
+    shutil.rmtree(data / "raft")
+    (tmp_path / "copy").rename(data / "raft")
+    (data / "metadata.accept-older").touch()
+    async with running(data) as (broker, client):
+        assert "leader epoch 5, but the metadata only 3" in health(broker)["offline"]
+    async with running(data) as (broker, client):
+        assert await send(client, "orders", b"next") == 3
+
+
 async def test_quarantined_data_is_restored_as_the_runbook_says(data: Path, tmp_path: Path) -> None:
     await roll_back_metadata(data, tmp_path / "current")
     (data / "metadata.accept-older").touch()
