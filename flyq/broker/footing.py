@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
@@ -21,9 +22,11 @@ from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
 from flyq.raft.seam import Consensus
 from flyq.raft.standalone import StandaloneNode
+from flyq.raft.store import mark_standalone
 from flyq.replica.lease import Lease
 from flyq.replica.peer_calls import Method
 from flyq.replica.shell import FrameSender
+from flyq.storage.data_folder import translated
 from flyq.storage.manager import LogManager
 from flyq.storage.open_report import OpenReport
 
@@ -138,6 +141,13 @@ class StandaloneControlPlane(ControlPlane):
         self.raft = SingleRaft(node)
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
         self._proposals = Proposals(node.propose)
+
+    async def start(self) -> None:
+        """See `ControlPlane`."""
+        await super().start()
+        data_dir = self._context.data_dir
+        with translated(f"marking {data_dir} as standalone", data_dir):
+            await asyncio.to_thread(mark_standalone, self._context.fs, data_dir)
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
         """See `ControlPlane`."""

@@ -13,7 +13,7 @@ LOCK = ".lock"
 _BEFORE_THE_MARK = {LOCK, "raft"}
 """What a start that broke off early may leave."""
 _FILES = {LOCK, MARK, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
-_FILES |= {"manifest.rebuild", "scrubbed", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
+_FILES |= {"manifest.rebuild", "scrubbed", "standalone", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
 _FOLDERS = frozenset(("audit", "raft", "set-aside", QUARANTINE))
 _PARTITION_META = "partition.meta"
 _SHOWN = 5

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from functools import partial
 
-from flyq.host.filesystem import FileSystem
+from flyq.host.filesystem import NO_ROOM, FileSystem
 from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
@@ -24,6 +24,20 @@ from flyq.raft.snapshot import Snapshot, decode_snapshot, encode_snapshot
 
 STANDALONE_TERM = 1
 """The term of every entry that a standalone broker writes."""
+STANDALONE_FILE = "standalone"
+
+
+def mark_standalone(fs: FileSystem, data_dir: str) -> None:
+    """Create the empty file by which `check_mode` recognises the directory even if `raft/` is moved or replaced.
+    On a full disk this is left to a later start. Raises `OSError`."""
+    path = f"{data_dir}/{STANDALONE_FILE}"
+    try:
+        if not fs.exists(path):
+            fs.open_append(path).close()
+            fs.sync_dir(data_dir)
+    except OSError as error:
+        if error.errno not in NO_ROOM:
+            raise
 
 
 def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
@@ -40,11 +54,13 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
             f"{data_dir} belongs to a member of a cluster and cannot be started standalone; nothing was changed. "
             "Start it with the cluster's configuration, which sets cluster.brokers"
         )
-    if not standalone and not member and _written_standalone(fs, folder):
+    if standalone:
+        return
+    if fs.exists(f"{data_dir}/{STANDALONE_FILE}") or (not member and _written_standalone(fs, folder)):
         raise ConfigError(
-            f"{data_dir} belongs to a standalone broker (it has no raft/term) and cannot join a cluster; nothing was "
-            "changed. Start it without cluster.brokers, and give the cluster member a data directory of its own; "
-            "see docs/metadata.md#standalone-brokers"
+            f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
+            "without cluster.brokers, and give the cluster member a data directory of its own; see "
+            "docs/metadata.md#standalone-brokers"
         )
 
 

@@ -48,8 +48,15 @@ async def used(directory: Path, *, member: bool) -> Rig:
     return rig
 
 
-async def test_a_standalone_directory_is_refused_untouched_in_a_cluster(tmp_path: Path) -> None:
+@pytest.mark.parametrize("state", ["whole", "from the first release", "raft moved", "raft replaced"])
+async def test_a_standalone_directory_is_refused_untouched_in_a_cluster(tmp_path: Path, state: str) -> None:
     rig = await used(tmp_path, member=False)
+    if state == "from the first release":
+        (tmp_path / "standalone").unlink()
+    if state in ("raft moved", "raft replaced"):
+        (tmp_path / "raft").rename(tmp_path / "moved")
+    if state == "raft replaced":
+        MemberStore(OsFileSystem(), f"{tmp_path}/raft", "c", 1).initialise()
     before = files(tmp_path)
     for size, cluster_id in ((3, "c"), (3, "other"), (1, "c")):
         with pytest.raises(ConfigError, match=r"belongs to a standalone broker.*cannot join a cluster"):

@@ -10,6 +10,7 @@ from flyq.cli import data_reset
 from flyq.cli.data_reset import LOCK, MARK, empty_data_folder
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
+from flyq.raft.store import STANDALONE_FILE
 from flyq.storage import disk_room as ballast
 from flyq.storage.checkpoint import CHECKPOINT_FILE
 from flyq.storage.data_folder import FOLDER_META
@@ -57,7 +58,7 @@ def test_foreign_entries_in_a_data_folder_are_named_and_nothing_is_removed(tmp_p
 def test_names_are_those_of_the_storage() -> None:
     written = {ballast.BALLAST_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, FOLDER_META, LOCK, SCRUB_FILE}
-    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
+    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE}
     assert written == data_reset._FILES
 
 
