@@ -114,9 +114,7 @@ class StandaloneNode(ClusterNode):
 
     def _progressed(self, index: int) -> None:
         super()._progressed(index)
-        machine = self._live().engine.machine
-        machine.log.compact(index)  # no follower will ask for applied entries
-        machine.deadline()  # drops the timeouts of finished proposals, which would never fire
+        self._live().engine.machine.log.compact(index)  # no follower will ask for applied entries
 
     def _disk_full(self) -> None:
         """Refuse the unwritten commands, so that they do not block one that frees space. A Raft leader cannot remove

@@ -156,7 +156,10 @@ async def test_commands_refused_during_a_write_never_take_effect(
     assert await stored(fs) == machine.commands
 
 
-async def test_a_suspend_during_a_write_fails_nothing(fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_suspend_during_a_write_fails_nothing(
+    fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "flyq.raft")
     clock, resumed, execute = ManualClock(), threading.Event(), StandaloneStore.execute
 
     def execute_later(store: StandaloneStore, step: Step) -> None:
@@ -173,6 +176,7 @@ async def test_a_suspend_during_a_write_fails_nothing(fs: SimFileSystem, monkeyp
         assert node.is_leader()
         assert isinstance(await proposal, Applied)
         await node.propose(b"b")
+    assert caplog.messages == []
 
 
 async def test_applied_commands_take_no_memory(fs: SimFileSystem) -> None:
