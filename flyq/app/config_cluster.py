@@ -8,7 +8,8 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.app.config_values import is_loopback
-from flyq.model.errors import ConfigError
+from flyq.model.addresses import parse_address
+from flyq.model.errors import ConfigError, UsageError
 from flyq.model.limits import MAX_NODE_ID
 from flyq.security.identity import Identity, parse_identity
 
@@ -19,7 +20,7 @@ SIZES = (1, 3, 5)
 MAX_MEMBERS = 16
 """Of a list that is read at all."""
 
-_MEMBER = re.compile(r"(0|[1-9][0-9]{0,9})@(\[[0-9A-Fa-f:.%]+\]|[^:@\[\]\s]{1,255}):([0-9]{1,5}):([0-9]{1,5})")
+_MEMBER = re.compile(r"(0|[1-9][0-9]{0,9})@((?:\w+://)?(?:\[[0-9A-Fa-f:.%]+\]|[^:@\[\]\s]+)):([0-9]{1,5}):([0-9]{1,5})")
 
 
 class ClusterSection(msgspec.Struct, frozen=True):
@@ -67,13 +68,17 @@ class Member(NamedTuple):
 
 def parse_member(text: str) -> Member:
     """`id@host:peer_port:raft_port`; an IPv6 address stands in brackets. Raises `ConfigError`."""
-    found = _MEMBER.fullmatch(text)
+    found = _MEMBER.fullmatch(text.strip())
     if found is None:
         raise ConfigError(
             f"{text[:100]!r} is not a broker of a cluster; write id@host:peer_port:raft_port, for example "
             f"1@127.0.0.1:{PEER_PORT}:{RAFT_PORT}"
         )
-    broker_id, host, port, raft_port = int(found[1]), found[2].strip("[]"), int(found[3]), int(found[4])
+    try:
+        host, _ = parse_address(found[2])
+    except UsageError as error:
+        raise ConfigError(f"broker {found[1]}: {error.message}") from None
+    broker_id, port, raft_port = int(found[1]), int(found[3]), int(found[4])
     if broker_id > MAX_NODE_ID:
         raise ConfigError(f"{text!r}: a broker's id is from 0 to {MAX_NODE_ID}")
     for number in (port, raft_port):

@@ -33,7 +33,7 @@ from flyq.security.verifier import write_verifier
 FIRST_USER = "admin"
 _STAGE = ".new-cluster"
 """Everything is made in this folder first: what a crash leaves cannot be taken for a cluster."""
-_BROKER = re.compile(r"([0-9]{1,10})@(\[[^\]]*\]|[^:]*)(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
+_BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
 
 
 class NewBroker(NamedTuple):

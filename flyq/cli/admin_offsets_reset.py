@@ -103,7 +103,7 @@ def reset_offsets(
 
 def _ago(duration: str) -> int:
     try:
-        return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration)))
+        return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, months_plausible=True)))
     except ConfigError as error:
         raise UsageError(f"--by-duration: {error.message}") from None
 

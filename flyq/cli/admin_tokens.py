@@ -159,7 +159,7 @@ def _expires_ms(text: str) -> int:
     """Time since 1970; 0 = never. A bare number is milliseconds: whoever meant days must not get a dead token."""
     if text == NEVER:
         return 0
-    duration_ms = parse_duration_ms(text)
+    duration_ms = parse_duration_ms(text, months_plausible=True)
     if duration_ms < _LEAST_MS:
         raise UsageError(f"a token that expires after {duration_ms} ms is good for nothing; write for example 30d")
     return SystemClock().wall_ms() + duration_ms

@@ -121,16 +121,16 @@ def _row(row: dict[str, str], line: int) -> FileOffset:
     if row["topic"] != row["topic"].strip():
         row = {name: cell.strip() for name, cell in row.items()}
     group = row.get("group", "")
+    if tuple(row) != FIELDS:  # older exports did not escape the spaces of an ID
+        group = group.strip()
     try:
-        if group != group.strip() and tuple(row) == FIELDS:  # older exports did not escape the spaces of an ID
-            raise UsageError(f"the group {group!r} has spaces around it; remove them, or write \\x20 to keep them")
         fields = {
             "topic": id_bytes(row["topic"]).decode(errors="replace"),
             "partition": whole_number(row["partition"], "partition"),
             "offset": whole_number(row["offset"], "offset"),
             "metadata": row.get("metadata", ""),
         }
-        return _checked(group.strip() or None, msgspec.convert(fields, _Entry))
+        return _checked(group or None, msgspec.convert(fields, _Entry))
     except (UsageError, msgspec.ValidationError) as error:
         raise UsageError(
             f"line {line} of the file: {error.message if isinstance(error, UsageError) else error}"

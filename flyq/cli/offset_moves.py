@@ -159,6 +159,8 @@ async def carry_out(
     """Ask, unless told not to, and move. Each group is moved only from where it was seen."""
     going = [one for one in plans if one.error is None]
     for one in going:
+        if one.group != one.group.strip():
+            note(f"flyq: warning: the group ID {id_text(one.group)!r} starts or ends with white space")
         _show_counts(one)
     if going and not dry_run and not yes:
         _show(going)

@@ -77,14 +77,14 @@ def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
 
 def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
     """`-c key=value` options, rewritten so that older brokers read them correctly. Raises `UsageError`."""
-    from flyq.model.config_input import rewrite_value
+    from flyq.model.config_input import is_retention_period, rewrite_value
     from flyq.model.units import check_unambiguous
 
     configs = parse_configs(pairs)
     for key, text in configs.items():
         try:
             if key.endswith((".ms", ".bytes")):
-                check_unambiguous(text, duration=key.endswith(".ms"))
+                check_unambiguous(text, months_plausible=is_retention_period(key))
         except ConfigError as error:
             raise UsageError(f"{key}: {error.message}") from None
         with contextlib.suppress(ConfigError):  # the broker reports invalid values, for each topic

@@ -71,14 +71,14 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
     def nulled(data: bytes | None) -> bytes | None:
         return None if empty_is_null and not data else data
 
-    def parse_json_with_options(line: bytes) -> Message:
+    def parse_json_with_key(line: bytes) -> Message:
         message = parse_json(line)
-        message.key = key if message.key is None else nulled(message.key)
-        message.value = nulled(message.value)
+        if message.key is None:
+            message.key = key
         return message
 
-    if form == "json":
-        return parse_json if key is None and not empty_is_null else parse_json_with_options
+    if form == "json":  # JSON has its own null, so -Z must not turn "" into a tombstone
+        return parse_json if key is None else parse_json_with_key
     if form != "value":
         return _token_parser(form, key, nulled)
     if delimiter is not None:
@@ -129,7 +129,7 @@ class JsonRecord(msgspec.Struct, forbid_unknown_fields=True):
 
 
 _JSON = msgspec.json.Decoder(JsonRecord)
-_JSON_OBJECT = msgspec.json.Decoder(dict[str, Any])
+_JSON_OBJECT = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _FIELDS = frozenset(JsonRecord.__struct_fields__)
 _KCAT_FIELDS = frozenset(("topic", "partition", "offset", "tstype", "ts", "broker", "headers", "key", "payload"))
 _NO_VALUE_ADVICE = 'omit -f json to store each line as it is, or write "value": null for a tombstone'
@@ -155,8 +155,11 @@ def parse_json(line: bytes) -> Message:
     return Message(_plain("value", record.value), _plain("key", record.key), headers or None, record.timestamp)
 
 
-def _foreign_record(fields: dict[str, Any]) -> JsonRecord:
+def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
     """Convert an object that FlyQ did not write. Data in an unknown field must never turn into a tombstone."""
+    # Fields that are ignored are not decoded, so their content cannot invalidate the line.
+    used = _FIELDS if "value" in raw else _FIELDS | _KCAT_FIELDS
+    fields: dict[str, Any] = {name: msgspec.json.decode(data) if name in used else None for name, data in raw.items()}
     headers = fields.get("headers")
     if "payload" in fields and fields.keys() <= _KCAT_FIELDS:
         fields["value"] = fields["payload"]

@@ -47,7 +47,7 @@ def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:
     normalized = {}
     for key, text in configs.items():
         try:
-            normalized[key] = str(parse_duration_ms(text)) if key.endswith(".ms") else text
+            normalized[key] = str(_duration_ms(key, text)) if key.endswith(".ms") else text
         except ConfigError as error:
             raise InvalidConfig(f"{key[:100]}: {error.message}") from None
     return normalized
@@ -65,12 +65,21 @@ def rewrite_value(key: str, text: str) -> str:
     if text == _JAVA_LONG_MAX and key.endswith(".ms"):
         return str(MAX_DURATION_MS)
     if key.endswith((".ms", ".bytes")):
-        return str(parse_duration_ms(text) if key.endswith(".ms") else parse_size(text))
+        return str(_duration_ms(key, text) if key.endswith(".ms") else parse_size(text))
     if key in _LISTS and text.startswith("[") and text.endswith("]"):
         text = ",".join(item.strip().strip("'\"") for item in text[1:-1].split(","))
     if key == "validators":
         return ",".join(map(_rewrite_validator, text.split(",")))
     return text.lower() if key in _CASE_INSENSITIVE else text
+
+
+def is_retention_period(key: str) -> bool:
+    """Whether a setting decides how long data is kept, so that `6M` could mean six months."""
+    return key.endswith(("retention.ms", "compaction.lag.ms"))
+
+
+def _duration_ms(key: str, text: str) -> int:
+    return parse_duration_ms(text, months_plausible=is_retention_period(key))
 
 
 def _rewrite_validator(rule: str) -> str:

@@ -47,12 +47,13 @@ _ISO_DURATION = re.compile(rf"p(?:{_AMOUNT}w)?(?:{_AMOUNT}d)?(?:t(?:{_AMOUNT}h)?
 _MONTHS_OR_YEARS = re.compile(r"[0-9]\s*(y|yrs?|years?|mos?|months?)\b|\Ap[0-9.]+[ym]")
 
 
-def parse_duration_ms(text: str | int, *, default_unit: str = "ms") -> int:
+def parse_duration_ms(text: str | int, *, default_unit: str = "ms", months_plausible: bool = False) -> int:
     """Parse a duration such as `90m`, `1h30m`, `7 days` or `PT1H`.
 
     Args:
         text: What the user wrote.
         default_unit: The unit of a bare number.
+        months_plausible: Refuse the unit `M` instead of reading it as minutes.
 
     Returns:
         Milliseconds, negative if the text has a minus sign.
@@ -61,7 +62,7 @@ def parse_duration_ms(text: str | int, *, default_unit: str = "ms") -> int:
         ConfigError: The text is not a duration, or is ambiguous.
     """
     text = str(text)
-    check_unambiguous(text, duration=True)
+    check_unambiguous(text, months_plausible=months_plausible)
     total = _sum_terms(text, _DURATION_MS, default_unit, iso=True)
     if total is None:
         cause = " (months and years vary in length: use days)" if _MONTHS_OR_YEARS.search(_clean(text)) else ""
@@ -72,17 +73,17 @@ def parse_duration_ms(text: str | int, *, default_unit: str = "ms") -> int:
 def parse_size(text: str | int) -> int:
     """Parse a size in bytes. `k`, `Ki` and `KiB` are binary, `kB` is decimal. Raises `ConfigError`."""
     text = str(text)
-    check_unambiguous(text, duration=False)
+    check_unambiguous(text)
     total = _sum_terms(text, _SIZE, "b", iso=False)
     if total is None:
         raise ConfigError(_invalid(text, "size", _SIZE_EXAMPLES))
     return total
 
 
-def check_unambiguous(text: str, *, duration: bool) -> None:
+def check_unambiguous(text: str, *, months_plausible: bool = False) -> None:
     """Raise `ConfigError` for a duration or size that has two plausible readings."""
     text = text.strip()[:_MAX_LENGTH]
-    if duration and (match := re.match(rf"[+-]?{_AMOUNT}\s*M(?![A-Za-z])", text)):
+    if months_plausible and (match := re.match(rf"[+-]?{_AMOUNT}\s*M(?![A-Za-z])", text)):
         raise ConfigError(
             f"{text!r} is ambiguous: M can mean minutes or months; write {match[1]}min, or days such as 180d"
         )

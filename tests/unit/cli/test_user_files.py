@@ -10,6 +10,7 @@ import pytest
 from flyq.app.config import load_settings
 from flyq.app.config_sources import parse_toml
 from flyq.cli.offset_files import FileOffset, csv_text, parse_offsets
+from flyq.cli.record_lines import line_parser, parse_json
 from flyq.cli.secrets import new_password
 from flyq.model.errors import ConfigError, UsageError
 
@@ -31,6 +32,22 @@ def test_offset_file_forms(text: str, encoding: str) -> None:
     assert parse_offsets(text.encode(encoding)) == [FileOffset(b"g", "t", 0, 5)]
 
 
+def test_an_older_export_keeps_the_spaces_of_a_group_id() -> None:
+    data = b"group,topic,partition,offset,metadata\n g ,t,0,5, m\n"
+    assert parse_offsets(data) == [FileOffset(b" g ", "t", 0, 5, b" m")]
+
+
+@pytest.mark.parametrize("key", [None, b"k"])
+def test_an_empty_json_value_is_never_a_tombstone(key: bytes | None) -> None:
+    message = line_parser("json", key=key, delimiter=None, empty_is_null=True)(b'{"key":"","value":""}')
+    assert (message.key, message.value) == (b"", b"")
+
+
+@pytest.mark.parametrize("extra", [b"1e999", b'"\xff"'])
+def test_the_content_of_an_extra_json_field_is_ignored(extra: bytes) -> None:
+    assert parse_json(b'{"value":"a","extra":%s}' % extra).value == b"a"
+
+
 def test_a_kafka_export_has_no_header() -> None:
     assert parse_offsets(b"t,0,5\nt,1,6\n") == [FileOffset(None, "t", 0, 5), FileOffset(None, "t", 1, 6)]
 
@@ -44,7 +61,6 @@ def test_a_kafka_export_has_no_header() -> None:
         (b"group,topic,partition,offset\nTotal,,3,5", "topic is empty"),
         (b"t,0\nt,1,5", "first line"),
         (b"g,t,0,5\ngroup,topic,partition,offset\ng,t,1,5", "first line"),
-        (b"group,topic,partition,offset,metadata\n g,t,0,5,", "spaces around it"),
     ],
 )
 def test_ambiguous_offset_files_are_refused(data: bytes, cause: str) -> None:

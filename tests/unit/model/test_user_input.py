@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from flyq.app.config import load_settings
+from flyq.app.config_cluster import parse_member
+from flyq.app.new_cluster import parse_broker
+from flyq.cli.options import parse_topic_configs
+from flyq.client.retry import Retry
 from flyq.metadata.configs import checked_configs
 from flyq.model.addresses import parse_address
-from flyq.model.config_input import normalize_config
+from flyq.model.config_input import normalize_config, normalize_group_config
 from flyq.model.errors import ConfigError, InvalidConfig, UsageError
 from flyq.model.text import Utf8Transcoder, decode_text
 from flyq.model.times import parse_time_ms
@@ -65,7 +70,7 @@ def test_ambiguous_times_are_refused(text: str, cause: str) -> None:
 )  # fmt: skip
 def test_ambiguous_durations_are_refused(text: str, cause: str) -> None:
     with pytest.raises(ConfigError, match=cause):
-        parse_duration_ms(text)
+        parse_duration_ms(text, months_plausible=True)
 
 
 @pytest.mark.parametrize(
@@ -98,6 +103,31 @@ def test_ambiguous_values_are_refused_but_still_replay(text: str, stored: str) -
 @pytest.mark.parametrize(("size", "stored"), [("1Ki", "1024"), ("1KiB", "1KiB")])
 def test_validator_sizes_stay_readable_for_older_brokers(size: str, stored: str) -> None:
     assert normalize_config({"validators": f"record-size:{size}"}) == {"validators": f"record-size:{stored}"}
+
+
+def test_upper_case_m_is_minutes_where_months_are_implausible() -> None:
+    Retry(backoff="1S..1M")
+    given = dict.fromkeys(("broker.shutdown_timeout_ms", "log.flush_ms"), "5M")
+    values = load_settings(None, {}, given).values
+    assert [values[key] for key in given] == [300_000, 300_000]
+    assert parse_topic_configs(["segment.ms=5M"]) == {"segment.ms": "300000"}
+    assert normalize_group_config({"session.timeout.ms": "1M"}) == {"session.timeout.ms": "60000"}
+
+
+@pytest.mark.parametrize("key", ["delete.retention.ms", "min.compaction.lag.ms", "offsets.retention.ms"])
+def test_upper_case_m_is_refused_for_retention_periods(key: str) -> None:
+    normalize = normalize_group_config if key.startswith("offsets") else normalize_config
+    with pytest.raises(InvalidConfig, match="months"):
+        normalize({key: "6M"})
+
+
+def test_cluster_members_have_the_same_host_forms() -> None:
+    assert parse_member(" 1@tcp://[::1]:2:3") == parse_broker("1@tcp://[::1]:1:2:3").member == (1, "::1", 2, 3)
+    for host, cause in (("SSL://a", "scheme"), ("a/b", "path"), ("a;b", "commas")):
+        with pytest.raises(ConfigError, match=cause):
+            parse_member(f"1@{host}:2:3")
+        with pytest.raises(UsageError, match=cause):
+            parse_broker(f"1@{host}")
 
 
 def test_a_plaintext_scheme_is_dropped() -> None:

@@ -1,0 +1,66 @@
+"""Files saved on Windows, and destructive commands with minimal ACLs or an offline partition."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import datetime
+from pathlib import Path
+
+from flyq.app.broker import Broker
+from flyq.app.config import load_config
+from flyq.app.new_cluster import make_plan, write_cluster
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.ports import free_ports
+from flyq.model.security import Acl, Operation, ResourceKind
+from tests.integration.security.conftest import Secure
+from tests.support.commands import environment, start
+
+
+async def admin(directory: Path, command: str, **variables: str) -> str:
+    """Run a command that must succeed, and return its standard error."""
+    config = str(directory / "client.toml")
+    with start("admin", *command.split(), "--config", config, env=environment(**variables)) as process:
+        _, err = await asyncio.to_thread(process.communicate)
+    assert process.returncode == 0, err
+    return err.decode()
+
+
+async def test_the_delete_acl_is_enough_for_destructive_commands(secure: Secure) -> None:
+    login = await secure.user("ann", [Acl("User:ann", Operation.DELETE, ResourceKind.TOPIC, "t")])
+    async with secure.connect() as client, client.producer() as producer:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        for _ in range(3):
+            await producer.send_and_wait("t", b"x")
+    ann = {"FLYQ_CLIENT__USER": login.user, "FLYQ_CLIENT__PASSWORD": login.password}
+    assert "1 of 3 records" in await admin(secure.folder, "partitions delete-records t -p 0 --before 1 -y", **ann)
+    assert "2 of 2 records" in await admin(secure.folder, "topics purge t -y", **ann)
+    assert "0 of 0 records" in await admin(secure.folder, "topics delete t -y", **ann)
+
+
+async def test_a_topic_with_an_offline_partition_can_be_deleted(tmp_path: Path) -> None:
+    ports = iter(free_ports(9))
+    plan = make_plan([f"{n}@127.0.0.1:{next(ports)}:{next(ports)}:{next(ports)}" for n in "123"])
+    directory = tmp_path / "cluster"
+    write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
+    brokers = [Broker(load_config(str(directory / n / "flyq.toml"), {}, {})[0]) for n in "123"]
+    await asyncio.gather(*(broker.start() for broker in brokers))
+    try:
+        await admin(directory, "topics create t -p 3 --replication-factor 1")
+        await brokers.pop().stop()
+        assert "cannot count" in await admin(directory, "topics delete t -y")
+    finally:
+        await asyncio.gather(*(broker.stop() for broker in brokers))
+
+
+async def test_every_cluster_file_can_have_a_byte_order_mark_and_crlf(tmp_path: Path) -> None:
+    secure = Secure(tmp_path / "cluster")
+    for path in filter(Path.is_file, secure.folder.rglob("*")):
+        if "data" not in path.relative_to(secure.folder).parts:
+            path.write_bytes(codecs.BOM_UTF8 + path.read_bytes().replace(b"\n", b"\r\n"))
+    await secure.start()
+    try:
+        async with secure.connect() as client:
+            assert (await client.admin.create_topics(["t"]))["t"].error is None
+    finally:
+        await secure.broker.stop()
