@@ -6,7 +6,7 @@ under way the next batches fill, so throughput does not need more than one. The 
 kept by `sequences`.
 
 Bounds: the sum of `size` of all batches that are not done stays within `buffer_memory`, except for the headers of
-batches that `rebatch` adds.
+batches that a topic change adds.
 """
 
 from __future__ import annotations

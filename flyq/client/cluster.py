@@ -28,11 +28,13 @@ from flyq.model.errors import (
     BrokerUnreachable,
     ClientClosed,
     FlyqError,
+    InvalidName,
     MetadataError,
     RequestTimedOut,
     UnknownTopic,
     UnsupportedVersion,
 )
+from flyq.model.names import check_topic_name
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
 from flyq.protocol.messages import Message
@@ -84,6 +86,7 @@ class Cluster:
         self._refresher = Refresher(self)
         self.watch = LeaderWatch(self, settings.request_timeout_ms / 1000)
         self._unreachable = False
+        self._replaced = False
         self._closed = False
 
     # -- life ---------------------------------------------------------------------------------------------
@@ -116,7 +119,8 @@ class Cluster:
 
     def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
         """A background task that ends with the client; its failure is not lost on anybody who awaits it."""
-        task: asyncio.Task[Any] = self._loop.create_task(work, name=name)
+        # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
+        task: asyncio.Task[Any] = asyncio.Task(work, loop=self._loop, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._done)
         return task
@@ -203,20 +207,22 @@ class Cluster:
                 raise answers[-1] from None
             tried = [error.message for error in failed.errors]
             message = "no broker answered; tried " + "; ".join(dict.fromkeys(tried))
-            self.events.emit("unreachable", message, quiet=self._unreachable)
-            self._unreachable = True
             if self._is_replaced(failed.errors):
                 replaced = BrokerUnreachable(
                     "the cluster was replaced: " + "; ".join(dict.fromkeys(tried)),
                     {"tried": tried[:50], "cluster_replaced": True},
                 )
+                self.events.emit("unreachable", replaced.message, quiet=self._replaced, cluster_replaced=True)
+                self._unreachable = self._replaced = True
                 for listener in list(self.on_replaced):
                     listener(replaced)
                 raise replaced from None
+            self.events.emit("unreachable", message, quiet=self._unreachable)
+            self._unreachable = True
             raise BrokerUnreachable(
                 f"{message}. Is the broker running, and is this its client port (default 7171)?", {"tried": tried[:50]}
             ) from None
-        self._unreachable = False
+        self._unreachable = self._replaced = False
         return found
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
@@ -377,6 +383,10 @@ class Cluster:
         view = self.cache.topics.get(name)
         if view is not None:
             return view
+        # Lookups share a request, so a name that cannot be encoded would fail those of other topics too.
+        if not isinstance(name, str):
+            raise InvalidName(f"a topic name must be str, not {type(name).__name__}")
+        check_topic_name(name)
 
         async def ask() -> TopicView:
             await self.refresh((name,))

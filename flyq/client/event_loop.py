@@ -10,6 +10,8 @@ import weakref
 from flyq.model.errors import UsageError
 
 _ADVICE = "create a client for each event loop and process, or use flyq.sync from threads"
+_CHECKS_PER_BURST = 32
+"""Setting `verified` costs a loop callback, which pays off only after this many checks."""
 
 
 def check_loop(owner: asyncio.AbstractEventLoop) -> None:
@@ -22,17 +24,25 @@ def check_loop(owner: asyncio.AbstractEventLoop) -> None:
 class LoopOwner:
     """The loop and thread that an object belongs to.
 
-    `check` costs a system call on Python 3.11. Code that runs for every record may skip it while the loop is running
-    and the current thread is `thread`.
+    Code that runs for every record may skip `check` while `verified` is set, which lasts until the next loop
+    iteration. A call from another thread during that time is not detected.
     """
 
     def __init__(self) -> None:
         self.thread: int | None = threading.get_ident()
+        self.verified = False
+        self._checks = 0
         self._loop = asyncio.get_running_loop()
         _owners.add(self)
 
     def check(self) -> None:
         """Raise `UsageError` unless the caller runs in the loop, or between two runs of it."""
+        if threading.get_ident() == self.thread and self._loop.is_running():  # `check_loop` costs a system call
+            self._checks += 1
+            if self._checks == _CHECKS_PER_BURST:
+                self.verified = True
+                self._loop.call_soon(self._expire)
+            return
         check_loop(self._loop)
         if asyncio._get_running_loop() is self._loop:
             self.thread = threading.get_ident()
@@ -41,6 +51,10 @@ class LoopOwner:
         elif self._loop.is_running() or self.thread is None:
             raise UsageError(f"this client's event loop belongs to another thread or process; {_ADVICE}")
 
+    def _expire(self) -> None:
+        self.verified = False
+        self._checks = 0
+
 
 _owners: weakref.WeakSet[LoopOwner] = weakref.WeakSet()
 
@@ -48,6 +62,7 @@ _owners: weakref.WeakSet[LoopOwner] = weakref.WeakSet()
 def _after_fork() -> None:
     for owner in _owners:
         owner.thread = None
+        owner.verified = False
 
 
 if hasattr(os, "register_at_fork"):

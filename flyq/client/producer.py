@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from threading import get_ident
 from types import TracebackType
 from typing import Any
 
@@ -107,7 +106,7 @@ class Producer:
     ) -> Delivery:
         """Take a record without waiting. Raises `BufferFull` when there is no room, `InvalidRecord`,
         `RecordTooLarge`, `UsageError`, `ClientClosed`; a later failure is the delivery's."""
-        if (get_ident() != self._owner.thread or not self._loop.is_running()) and not self._closing:
+        if not self._owner.verified and not self._closing:
             self._owner.check()
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
         queues = self._topics.get(topic)
@@ -160,8 +159,9 @@ class Producer:
     async def _recheck(self, topic: str) -> None:
         """Wait for recent metadata before a record is refused."""
         check_loop(self._loop)
-        if self._sender.topics.cached(topic) is not None and not (task := self._sender.topics.recheck(topic)).done():
-            await asyncio.wait([task], timeout=self.settings.delivery_timeout_ms / 1000)
+        if self._sender.topics.cached(topic) is not None:
+            self._sender.topics.recheck(topic)
+            await self._sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
 
     async def send(
         self,
@@ -408,7 +408,11 @@ class Producer:
             check_loop(self._loop)
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
-                await self._unrouted.drain()
+                lookups = self._unrouted.lookups()
+                while lookups:  # a slow lookup must not hold back the records of other topics
+                    self._machine.hasten(self._time())
+                    self._sender.pump_if_due()
+                    _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
                 batches = self._machine.hasten(self._time())
                 self._sender.pump_if_due()
                 await wait_all(dict.fromkeys(batches))

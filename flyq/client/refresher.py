@@ -65,14 +65,21 @@ class Refresher:
             avoid, self._avoid = frozenset(self._avoid), set()
         try:
             for start in range(0, max(len(wanted), 1), MAX_TOPICS_PER_REQUEST):
-                page = wanted[start : start + MAX_TOPICS_PER_REQUEST]
-                request = MetadataRequest(topics=page)
-                await self._cluster.ask_any(apis.METADATA, request, MetadataResponse, avoid=avoid, accept=self._take)
+                await self._fetch(wanted[start : start + MAX_TOPICS_PER_REQUEST], avoid)
         except FlyqError as error:
             self._cluster.events.emit("metadata_failed", error.message, quiet=self._failing, topics=wanted[:10])
             self._failing = True
             raise
         self._failing = False
+
+    async def _fetch(self, topics: list[str], avoid: frozenset[int]) -> None:
+        after = ""
+        while True:
+            request = MetadataRequest(topics=topics, after=after)
+            page = await self._cluster.ask_any(apis.METADATA, request, MetadataResponse, avoid=avoid, accept=self._take)
+            if not page.next_page:
+                return
+            after = page.next_page
 
     def _take(self, broker: int, response: Message) -> None:
         """Into the cache. Raises `NotReady` when the answer is older than what is known (C1)."""

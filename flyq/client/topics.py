@@ -15,7 +15,7 @@ from flyq.client.cluster import Cluster
 from flyq.client.metadata import TopicView
 from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS, Partitioner
 from flyq.client.queues import TopicQueues
-from flyq.model.errors import FlyqError
+from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
 
 _MANY = 1000
 """Topics, from which on it is worth looking for some that can be forgotten."""
@@ -23,8 +23,10 @@ _REFRESH_SECONDS = 1.0
 """Interval between metadata requests for topics in use."""
 _PARTITIONS_PER_SECOND = 500
 """With more partitions in use the interval grows, which bounds the load on the brokers."""
-_WAIT_SECONDS = 1.0
+_WAIT_SECONDS = 0.25
 """How long records wait for new metadata before cached metadata is used."""
+_RECHECK_SECONDS = 2.0
+"""The same for a record that cached metadata refuses. It allows for trying several brokers."""
 
 
 class Topics:
@@ -63,9 +65,15 @@ class Topics:
         """Return a topic's queues, with recent metadata. Raises as `Cluster.topic`, and for an unknown partitioner."""
         if name in self._cluster.cache.topics and self._is_stale(name):
             await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_WAIT_SECONDS, timeout / 2))
-        if name in self._rechecks and not (recheck := self._rechecks[name][1]).done():
-            await asyncio.wait([recheck], timeout=timeout / 2)
-        view = await self._cluster.topic(name, timeout=timeout)
+        await self.wait_for_recheck(name, timeout / 2)
+        try:
+            async with asyncio.timeout(timeout + _WAIT_SECONDS):  # the error of a last attempt is more informative
+                view = await self._cluster.topic(name, timeout=timeout)
+        except TimeoutError:
+            raise DeliveryTimeout(
+                f"no metadata for topic {name} arrived within {timeout * 1000:.0f} ms; the records were not written",
+                {"outcome": "not written", "attempts": 0},
+            ) from None
         queues = self._all.get(name)
         if queues is None:
             if len(self._all) >= self._look_at:
@@ -75,12 +83,19 @@ class Topics:
             self._update(queues, view)
         return queues
 
-    def recheck(self, name: str) -> asyncio.Task[None]:
+    def recheck(self, name: str) -> None:
         """Refresh a topic before a record is refused. Refusals share a request, because there may be many."""
         now = self._loop.time()
-        if name not in self._rechecks or now - self._rechecks[name][0] >= _REFRESH_SECONDS:
+        started, task = self._rechecks.get(name, (now, None))
+        if task is None or (task.done() and now - started >= _REFRESH_SECONDS):
             self._rechecks[name] = (now, self._cluster.refresh_soon((name,)))
-        return self._rechecks[name][1]
+
+    async def wait_for_recheck(self, name: str, timeout: float) -> None:
+        """Wait for a running `recheck`, unless it is overdue."""
+        started, task = self._rechecks.get(name, (0.0, None))
+        left = min(timeout, started + _RECHECK_SECONDS - self._loop.time())
+        if task is not None and not task.done() and left > 0:
+            await asyncio.wait([task], timeout=left)
 
     def activate(self, queues: TopicQueues) -> None:
         """Open a topic that was just looked up."""
@@ -129,7 +144,12 @@ class Topics:
             queues.partitioner_name = view.partitioner
 
     def _new_partitioner(self, view: TopicView) -> Partitioner:
-        return PARTITIONERS.get(self._partitioner or view.partitioner or DEFAULT_PARTITIONER)(self._cluster.random)
+        name = self._partitioner or view.partitioner or DEFAULT_PARTITIONER
+        factory = PARTITIONERS.get(name)
+        try:
+            return factory(self._cluster.random)
+        except Exception as error:  # a custom partitioner may raise anything
+            raise UsageError(f"partitioner {name!r} cannot be created: {error!r}") from error
 
     def _forget(self) -> None:
         """Let go of idle topics that metadata does not name. They may come back: with new numbers then."""

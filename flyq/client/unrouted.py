@@ -62,6 +62,10 @@ class Unrouted:
             entries.append(last)
         if message.headers:
             message = Message(message.value, message.key, own_headers(message.headers), message.timestamp)
+        queues = self._sender.topics.cached(topic)
+        if queues is not None and len(last.records) >= queues.count:
+            # Every partition has a header reserved. Further batches are at least half full on average.
+            size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
         last.records.append((delivery, message, partition))
         last.size += size
@@ -74,10 +78,9 @@ class Unrouted:
         self._entries(topic).append(future)
         return future
 
-    async def drain(self) -> None:
-        """Wait until every record added so far is routed or has failed."""
-        for future in [self.queues(topic) for topic in self._pending]:
-            await future
+    def lookups(self) -> set[asyncio.Future[TopicQueues | FlyqError]]:
+        """Return a future per topic that is done when the records added so far are routed or have failed."""
+        return {self.queues(topic) for topic in self._pending}
 
     def stop(self) -> None:
         """Fail all waiting records, because the producer is closing."""
@@ -94,7 +97,6 @@ class Unrouted:
         return self._pending[topic]
 
     async def _route(self, topic: str) -> None:
-        await asyncio.sleep(0)  # with an eager task factory, the first entry has not been added yet
         try:
             queues = await self._sender.topics.look_up(topic, self._seconds)
         except FlyqError as error:
@@ -137,6 +139,9 @@ class Unrouted:
     def _append(self, entry: _Records, queues: TopicQueues) -> None:
         now = self._loop.time()
         failed: list[Batch] = []
+        # Accepted records must not fail with `BufferFull`, even if new metadata needs more batch headers.
+        credit = self._machine.buffered + EMPTY_SIZE * len(entry.records)
+        self._machine.buffered -= credit
         for delivery, message, partition in entry.records:
             stamp = message.timestamp or 0
             try:
@@ -149,6 +154,7 @@ class Unrouted:
                 batch.finish(-1, reason)
                 failed.append(batch)
             delivery._batch = batch
+        self._machine.buffered += credit
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 
 import flyq
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.model import errors as e
 from flyq.protocol import apis
-from tests.support.fake_broker import FakeBroker
+from tests.support.fake_broker import Events, FakeBroker
 
 
 async def swap(old: FakeBroker, new: FakeBroker) -> None:
@@ -59,3 +63,28 @@ async def test_one_reused_address_during_an_outage_fails_nothing() -> None:
         await other.until(lambda: len(other.seen(apis.API_VERSIONS)) >= 5)
         await swap(other, first)
         assert (await delivery).offset == 1
+
+
+@pytest.mark.parametrize("group", [None, "g"])
+async def test_a_consumer_logs_the_reason_after_an_outage(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, group: str | None
+) -> None:
+    events = Events()
+    config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
+    async with asyncio.timeout(60), AsyncExitStack() as stack:
+        async with Broker(config) as broker:
+            port = int(broker.address.rpartition(":")[2])
+            client = flyq.connect(broker.address, on_state=events, retry_backoff_max_ms=50, close_timeout_ms=200)
+            await stack.enter_async_context(client)
+            await client.admin.create_topics(["t"])
+            await client.producer().send_and_wait("t", b"v")
+            consumer = client.consumer("t", group_id=group, auto_offset_reset="earliest")
+            await consumer.start()
+            await consumer.getone()
+        await events.wait_for("metadata_failed")
+        other = FakeBroker(cluster_id="other")
+        await other.listen(port)
+        stack.push_async_callback(other.stop)
+        await events.until(lambda: sum("cluster_replaced" in event.facts for event in events.all) >= 2)
+        warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+        assert sum(text.startswith("unreachable: the cluster was replaced") for text in warnings) == 1

@@ -221,3 +221,11 @@ async def test_a_default_producer_sends_the_largest_record(client: Client, admin
     assert [len(r.value or b"") for r in (await stored(client)).values() if r.key == b"k"] == sizes
     with pytest.raises(e.RecordTooLarge, match="max_request_bytes"):
         await client.producer(max_request_bytes=4 * MIB).send_and_wait("t", bytes(5 * MIB))
+
+
+async def test_topics_on_later_metadata_pages(client: Client, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    await admin.create_topics(["u", "v"])
+    monkeypatch.setattr("flyq.broker.handlers.metadata.PAGE_PARTITIONS", 1)
+    producer = client.producer()
+    deliveries = [producer.send_nowait(topic, b"v") for topic in "tuv"]
+    assert [(await delivery).topic for delivery in deliveries] == list("tuv")

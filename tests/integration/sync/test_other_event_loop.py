@@ -128,3 +128,12 @@ asyncio.run(main())
 """
     out, err = program(text, topic).communicate(timeout=60)
     assert out == "1\n" and "UsageError: this client" in err
+
+
+def test_a_burst_does_not_disable_the_check(own: SimpleNamespace, topic: str) -> None:
+    async def burst() -> None:
+        for _ in range(100):
+            own.producer.send_nowait(topic, b"v")
+
+    own.run(burst)
+    assert_refused(own, lambda: own.producer.send_nowait(topic, b"v"))
