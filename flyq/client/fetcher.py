@@ -83,6 +83,8 @@ class Fetcher:
         self._told_at = -_TELL_SECONDS
         self._closed = False
         self.upkeep = Upkeep(cluster, self.state, self._policy, self._changed_by_upkeep)
+        self._replacement_reported = False
+        cluster.on_replaced.add(self._cluster_replaced)
 
     @property
     def topics(self) -> tuple[str, ...]:
@@ -97,9 +99,19 @@ class Fetcher:
         self.pump()
         self._wake()
 
+    def _cluster_replaced(self, error: FlyqError) -> None:
+        """Report the new reason once: the first `fetch_failed` event named only a lost connection."""
+        state = next(iter(self.state.partitions.values()), None)
+        if state is not None and not self._replacement_reported:
+            self._replacement_reported = True
+            self._cluster.events.emit(
+                "fetch_failed", error.message, quiet=True, error=type(error).__name__, **state.where()
+            )
+
     def stop(self) -> None:
         """Ask for nothing more."""
         self._closed = True
+        self._cluster.on_replaced.discard(self._cluster_replaced)
         self.upkeep.stop()
         if self._timer is not None:
             self._timer.cancel()
@@ -304,6 +316,7 @@ class Fetcher:
                 continue
             trouble = ticket.state.trouble
             if self.state.received(ticket, result, data, len(payload)) and trouble is not None:
+                self._replacement_reported = False
                 self._cluster.events.emit("fetch_recovered", f"{ticket.state.tp} is read again", **ticket.state.where())
             if not result.lease:  # L9: it cannot show that it still leads
                 self._seek(ticket.state, fetch.broker, asked.leader_epoch, LeaseExpired())

@@ -88,3 +88,4 @@ async def test_a_consumer_logs_the_reason_after_an_outage(
         await events.until(lambda: sum("cluster_replaced" in event.facts for event in events.all) >= 2)
         warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
         assert sum(text.startswith("unreachable: the cluster was replaced") for text in warnings) == 1
+        assert sum("was replaced" in event.message for event in events.of("fetch_failed")) == 1
