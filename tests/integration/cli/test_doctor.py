@@ -17,6 +17,7 @@ import pytest
 
 from flyq.model.reasons import CODES
 from tests.support.admin_brokers import AdminBrokers
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.commands import Flyq
 
 
@@ -86,10 +87,10 @@ def test_a_group_that_is_far_behind(flyq: Flyq, topic: str) -> None:
 
 def test_addresses_where_no_broker_is(flyq: Flyq, address: str) -> None:
     with something_else(b"HTTP/1.0 200 OK\r\n\r\nhello") as web, something_else(b"SSH-2.0-x\r\n") as other:
-        rows = found_by(flyq, "-b", f"{address},127.0.0.1:1,{web},{other}", "--ignore", MACHINE, codes=(10,))
+        rows = found_by(flyq, "-b", f"{address},{CLOSED_ADDRESS},{web},{other}", "--ignore", MACHINE, codes=(10,))
         wrong = {row["what"]: (row["severity"], row["code"]) for row in rows if row["severity"] in ("error", "warning")}
         assert wrong == {
-            "bootstrap 127.0.0.1:1": ("warning", "bootstrap-unreachable"),
+            f"bootstrap {CLOSED_ADDRESS}": ("warning", "bootstrap-unreachable"),
             f"bootstrap {web}": ("error", "not-flyq"),
             f"bootstrap {other}": ("error", "not-flyq"),
         }
@@ -98,7 +99,7 @@ def test_addresses_where_no_broker_is(flyq: Flyq, address: str) -> None:
 
 def test_nobody_is_there(flyq: Flyq, tmp_path: Path) -> None:
     bundle = tmp_path / "out.zip"
-    rows = found_by(flyq, "-b", "127.0.0.1:1", "--bundle", bundle, codes=(5,))
+    rows = found_by(flyq, "-b", CLOSED_ADDRESS, "--bundle", bundle, codes=(5,))
     assert [(row["severity"], row["code"]) for row in rows] == [("error", "bootstrap-unreachable")]
     assert "findings.json" in zipfile.ZipFile(bundle).namelist()
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.closed_port import CLOSED_ADDRESS, reserve_port
 from tests.support.commands import Flyq, Spawn, environment, on_terminal, read_line, stop
 
 
@@ -259,14 +260,15 @@ def test_rate_is_an_upper_bound(flyq: Flyq, topic: str) -> None:
 
 
 def test_no_address_answers() -> None:
+    second = f"127.0.0.1:{reserve_port()}"
     done = subprocess.run(
-        [sys.executable, "-m", "flyq", "consume", "t", "-b", "127.0.0.1:1,localhost:1", "--timeout", "3s"],
+        [sys.executable, "-m", "flyq", "consume", "t", "-b", f"{CLOSED_ADDRESS},{second}", "--timeout", "3s"],
         capture_output=True, env=environment(), timeout=60, check=False,
     )  # fmt: skip
     assert done.returncode == 5
     [line] = done.stderr.decode().splitlines()
-    assert "127.0.0.1:1" in line
-    assert "localhost:1" in line
+    assert CLOSED_ADDRESS in line
+    assert second in line
 
 
 def test_records_by_index(flyq: Flyq) -> None:

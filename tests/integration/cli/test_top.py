@@ -16,6 +16,7 @@ import sys
 import termios
 import time
 
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.commands import Flyq, Spawn, environment
 
 WAIT_SECONDS = 60.0
@@ -60,7 +61,7 @@ def test_wrong_usage(flyq: Flyq) -> None:
     assert flyq("top", "no-such-topic").code == 4
     assert flyq("top", "-r", "no-such-.*").code == 4
     assert flyq("top", "--interval", "soon").code == 2
-    assert flyq("top", "--once", "-b", "127.0.0.1:1", "--timeout", "1s").code == 5
+    assert flyq("top", "--once", "-b", CLOSED_ADDRESS, "--timeout", "1s").code == 5
 
 
 def test_live_on_a_terminal(topic: str, address: str) -> None:

@@ -21,6 +21,7 @@ from flyq.raft.transport_settings import RAFT
 from flyq.raft.transport_tls import Address, TlsTransport
 from flyq.security.identity import Identity
 from flyq.security.peer_tls import PeerTls
+from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
 
 TIMEOUT = 20
@@ -66,7 +67,7 @@ class Net:
         self, node_id: int, peers: list[int], recorder: Recorder | None = None
     ) -> tuple[TlsTransport, Recorder]:
         recorder = recorder or Recorder(node_id)
-        known = {peer: self.addresses.get(peer, Address("127.0.0.1", 1)) for peer in peers}
+        known = {peer: self.addresses.get(peer, Address("127.0.0.1", CLOSED_PORT)) for peer in peers}
         transport = TlsTransport(
             Identity(CLUSTER, node_id),
             Address("127.0.0.1", 0),

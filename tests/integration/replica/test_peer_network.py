@@ -25,6 +25,7 @@ from flyq.replica.peer_wire import PeerKind, encode_message
 from flyq.security.certificates import create_authority, issue_node
 from flyq.security.identity import Identity
 from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
+from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
 
 TIMEOUT = 20.0
@@ -80,7 +81,7 @@ class Net:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: self.faults.append(context))
 
     async def broker(self, me: int, peers: Sequence[int], *, tls: PeerTls | None = None) -> Broker:
-        known = {peer: self.addresses.get(peer, Address("127.0.0.1", 1)) for peer in peers}
+        known = {peer: self.addresses.get(peer, Address("127.0.0.1", CLOSED_PORT)) for peer in peers}
         if self.secure and tls is None:
             tls = self.authority.tls(me)
         network = PeerNetwork(me, CLUSTER, Address("127.0.0.1", 0), known, tls, settings=self.settings)

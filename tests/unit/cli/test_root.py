@@ -14,6 +14,7 @@ from flyq.cli.exit_codes import MEANINGS
 from flyq.cli.root import COMMANDS, root, run
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownTopic
 from flyq.version import __version__
+from tests.support.closed_port import CLOSED_ADDRESS
 
 HEAVY = (
     "aiohttp",
@@ -118,9 +119,18 @@ def test_the_short_help_of_the_table_is_that_of_the_command() -> None:
         (["dev", "-t", "a/b"], 2, "holds '/'"),
         (["admin", "topics", "create"], 2, "Missing argument"),
         (["consume", "t", "-b", "http://x:1"], 2, "'http://x:1' is not an address"),
-        (["consume", "t", "-b", "127.0.0.1:1", "--timeout", "1s"], 5, "127.0.0.1:1"),
-        (["produce", "t", "x", "-b", "127.0.0.1:1", "--timeout", "1s"], 5, "127.0.0.1:1"),
-        (["admin", "topics", "list", "-b", "127.0.0.1:1", "--timeout", "1s"], 5, "127.0.0.1:1"),
+        pytest.param(
+            ["consume", "t", "-b", CLOSED_ADDRESS, "--timeout", "1s"], 5, CLOSED_ADDRESS, id="unreachable-consume"
+        ),
+        pytest.param(
+            ["produce", "t", "x", "-b", CLOSED_ADDRESS, "--timeout", "1s"], 5, CLOSED_ADDRESS, id="unreachable-produce"
+        ),
+        pytest.param(
+            ["admin", "topics", "list", "-b", CLOSED_ADDRESS, "--timeout", "1s"],
+            5,
+            CLOSED_ADDRESS,
+            id="unreachable-admin",
+        ),
     ],
 )
 def test_errors_are_one_clear_line(arguments: list[str], code: int, told: str) -> None:
@@ -194,7 +204,7 @@ def test_a_defect_shows_where_on_demand(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize("redirection", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_closed_standard_streams(redirection: str) -> None:
     done = subprocess.run(
-        ["bash", "-c", f"'{sys.executable}' -m flyq produce t -b 127.0.0.1:1 --timeout 1s {redirection}"],
+        ["bash", "-c", f"'{sys.executable}' -m flyq produce t -b {CLOSED_ADDRESS} --timeout 1s {redirection}"],
         capture_output=True,
         timeout=60,
         check=False,

@@ -15,6 +15,7 @@ from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
 from flyq.protocol.messages import ApiVersionsResponse, MetadataRequest, MetadataResponse
+from tests.support.closed_port import CLOSED_ADDRESS, CLOSED_PORT
 
 HELLO = encode_message(ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1))
 
@@ -49,8 +50,8 @@ GREETING = pack_frame(Kind.RESPONSE, 0, 1, 1, HELLO)
 
 
 async def test_nobody_there() -> None:
-    with pytest.raises(BrokerUnreachable, match=r"127\.0\.0\.1:1"):
-        await ClientConnection.open("127.0.0.1", 1)
+    with pytest.raises(BrokerUnreachable, match=CLOSED_ADDRESS):
+        await ClientConnection.open("127.0.0.1", CLOSED_PORT)
 
 
 @pytest.mark.parametrize(
