@@ -200,7 +200,7 @@ async def test_whose_data_folder_it_is_not(trio: Trio, tmp_path: Path) -> None:
     text = (trio.folder / "1" / "flyq.toml").read_text()
     alone = "\n".join(line for line in text.split("\n") if not line.startswith("brokers = "))
     (trio.folder / "1" / "flyq.toml").write_text(alone)
-    with pytest.raises(ConfigError, match=r"cluster\.brokers must name all of them"):
+    with pytest.raises(ConfigError, match="cannot be started standalone"):
         await trio.start(1)
 
 
