@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import weakref
 from collections.abc import Callable
 
 from flyq.client.cluster import Cluster
@@ -10,6 +12,18 @@ from flyq.client.sequences import Identity, Sequencer
 from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
 from flyq.protocol import apis
 from flyq.protocol.producer_messages import InitProducerIdRequest, InitProducerIdResponse
+
+_clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    """Leave spare ids to the parent. If both used one, a broker would discard one's batches as duplicates."""
+    for cluster in _clusters_with_spares:
+        cluster.spare_identities.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 class IdentitySource:
@@ -19,6 +33,7 @@ class IdentitySource:
         self._cluster = cluster
         self._sequencer = sequencer
         self._on_change = on_change
+        self._pid = os.getpid()
         self._task: asyncio.Task[None] | None = None
 
     def fetch_soon(self) -> None:
@@ -30,8 +45,9 @@ class IdentitySource:
         """Stop fetching, and leave the producer id to the client's next producer."""
         if self._task is not None:
             self._task.cancel()
-        if (spare := self._sequencer.release()) is not None:
+        if (spare := self._sequencer.release()) is not None and self._pid == os.getpid():
             self._cluster.spare_identities.append(spare)
+            _clusters_with_spares.add(self._cluster)
 
     async def _fetch(self) -> None:
         """Tries for ever what may succeed: records that wait too long fail by themselves. An epoch that was raised

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -58,3 +60,34 @@ def test_an_id_is_released_once_and_only_with_an_unused_epoch(epoch: int, spare:
     sequencer = Sequencer()
     sequencer.learned(Identity(7, epoch))
     assert [sequencer.release(), sequencer.release()] == [spare, None]
+
+
+FORKING_PROGRAM = """
+import asyncio, os, sys, flyq
+run = asyncio.new_event_loop().run_until_complete
+async def send(producer):
+    print((await producer.send_and_wait("t", b"v")).offset, flush=True)
+async def start():
+    client = await flyq.connect(sys.argv[1]).__aenter__()
+    first = await client.producer().__aenter__()
+    await send(first)
+    if sys.argv[2] == "before":
+        await first.aclose()
+    return client, first
+async def finish():
+    await first.aclose()
+    async with client.producer() as producer:
+        await send(producer)
+client, first = run(start())
+if child := os.fork():
+    os.waitpid(child, 0)
+run(finish())
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("closed", ["before", "after"])
+async def test_parent_and_child_do_not_reuse_the_same_id(broker: Broker, closed: str) -> None:
+    command = [sys.executable, "-c", FORKING_PROGRAM, str(broker.address), closed]
+    result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
+    assert result.stdout.split() == ["0", "1", "2"], result.stderr
