@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import NamedTuple
@@ -32,7 +32,6 @@ from flyq.storage.data_folder import (
 )
 from flyq.storage.directory_names import choose_names
 from flyq.storage.file_cache import FileCache
-from flyq.storage.flusher import SYNC_ALL_FROM
 from flyq.storage.identity import PartitionIdentity, write_identity
 from flyq.storage.inventory import open_manifest, own_identities, take_inventory
 from flyq.storage.life import BrokerLife
@@ -141,7 +140,7 @@ class LogManager:
         with self._lock, translated("opening the logs", self._data_dir):
             manifest, life = self._state().manifest, self._state().life
             if not life.was_clean:
-                self._settle_cache()
+                self._flush_after_crash(self._fs.sync_all, self._data_dir)
             inventory = take_inventory(self._fs, self._data_dir, self._cluster_id)
             self._folders = inventory.folders
             self._found = {identity.partition_id: identity for identity in inventory.identities}
@@ -151,25 +150,25 @@ class LogManager:
             found = [partition for partition in wanted if partition in self._folders]
             report.missing = [partition for partition in manifest if partition not in self._folders]
             report.absent = [p for p in wanted if p not in self._folders and p not in manifest]
+            if not life.was_clean:  # syncfs may have missed a write error
+                confirm = partial(self._flush_after_crash, self._fs.sync_dir)
+                side_by_side(confirm, [self._data_dir, *(self._folders[partition] for partition in found)], threads)
             # B1: the folder is durable; the entry comes before the first append
             manifest.enter({p: wanted[p][0] for p in found if p not in manifest})
             for marker in (life.unflushed, life.lossy, life.damaged):  # a crash within `remove` may leave some
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._points.load(manifest):
                 report.notes.append(note)
-            if life.was_clean and len(found) >= SYNC_ALL_FROM:
-                self._fs.sync_all(self._data_dir)  # instead of one sync for each folder
-            names_durable = not life.was_clean or len(found) >= SYNC_ALL_FROM
-            self._open_all(found, wanted, threads, report, names_durable)
+            self._open_all(found, wanted, threads, report, names_durable=not life.was_clean)
             # An older high watermark must not come back once new records stand where lost ones were.
             self._points.write(self._sound())
             return report
 
-    def _settle_cache(self) -> None:
-        """After a kill the page cache may hold what the disk does not, also cuts of failed appends: one sync for all
-        logs, before anything is built upon it. When it fails no later one would tell (S3), for whatever reason."""
+    def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
+        """After a kill the page cache may hold what the disk does not, so it is flushed before logs are opened.
+        Any failure is final, because a later flush would not report it again (S3)."""
         try:
-            self._fs.sync_all(self._data_dir)
+            flush(path)
         except OSError as error:
             self.flush_failed = True
             raise StorageFailed(f"{self._data_dir} cannot be flushed: {error.strerror or error}") from error

@@ -29,13 +29,15 @@ def require_privileges(*programs: str) -> None:
 class LoopDisk:
     """Mounted at `folder` from `mount` to `unmount`."""
 
-    def __init__(self, place: Path, mib: int) -> None:
+    def __init__(self, place: Path, mib: int, *mkfs_options: str) -> None:
         self.image = place / "disk.img"
         self.folder = place / "disk"
         self.folder.mkdir()
         with self.image.open("wb") as file:
             file.truncate(mib << 20)
-        subprocess.run(["mkfs.ext4", "-q", "-F", "-m", "0", str(self.image)], check=True, capture_output=True)
+        subprocess.run(
+            ["mkfs.ext4", "-q", "-F", "-m", "0", *mkfs_options, str(self.image)], check=True, capture_output=True
+        )
 
     def mount(self) -> None:
         """As a power-on does. On a new loop device: another program's mount namespace may hold the last one."""

@@ -623,7 +623,8 @@ def test_a_thousand_partitions_open_with_few_operations() -> None:
     assert done["read"] <= 8 * 1000
     assert done["list"] <= 4 * 1000
     assert done["open"] <= 2 * 1000
-    assert sum(done[kind] for kind in ("append", "create", "rename", "sync", "sync_dir", "sync_all", "truncate")) < 50
+    assert done["sync_dir"] >= 1000, "syncfs may miss a write error, so each directory is confirmed"
+    assert sum(done[kind] for kind in ("append", "create", "rename", "sync", "sync_dir", "sync_all", "truncate")) < 1050
     again.close_all(clean=True)
 
 
@@ -676,14 +677,15 @@ def test_what_a_full_disk_keeps_from_being_removed_goes_with_the_next_try() -> N
     assert not fs.exists("/data/orders-0")
 
 
-def test_a_flush_that_fails_after_a_crash_is_told_apart() -> None:
+@pytest.mark.parametrize(("call", "path"), [("sync_all", ""), ("sync_dir", "orders-0")])
+def test_a_flush_that_fails_after_a_crash_is_told_apart(call: str, path: str) -> None:
     """S3: also one that a full disk has failed, which else is a reason to make room and go on."""
     fs = SimFileSystem()
     with_two_logs(fs)
     fs.kill()
     logs = manager(fs)
     logs.lock()
-    fs.fail("sync_all", error=errno.ENOSPC)
+    fs.fail(call, error=errno.ENOSPC, path=path)
     with pytest.raises(StorageFailed, match="/data cannot be flushed"):
         logs.open_logs(WANTED, threads=1)
     assert logs.flush_failed
