@@ -50,7 +50,9 @@ class LogAppend(LogCut):
     def roll_due(self, now_ms: int) -> bool:
         """Is the active segment so old, or so full, that it should be rolled although nothing is appended?"""
         active = self._active
-        return self._roll_is_due(0, now_ms) or roll_for_retention(active.info, active.since_ms, self.config, now_ms)
+        return self._roll_is_due(0, now_ms) or roll_for_retention(
+            active.info_at(now_ms), active.since_ms, self.config, now_ms
+        )
 
     def prepare_append(self, size: int, now_ms: int) -> None:
         """Worker: open the active file, or roll. Raises `StorageFull`, `StorageFailed`, `LogClosed`."""

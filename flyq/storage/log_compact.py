@@ -39,10 +39,12 @@ class LogCompact(LogCut):
         """Worker: what the choice needs to know. Raises `LogClosed`, `CorruptLog`, `StorageFailed`."""
         self._check_usable()
         segments, state = self._segments, self._state
-        found = compactable([segment.info for segment in segments], self.config, now_ms, self._high_watermark)
+        found = compactable(
+            [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self._high_watermark
+        )
         dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
         due = bool(found) and expired_below(state.marks, self.config, now_ms) > 0
-        since = self._first_timestamp(dirty) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
+        since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
         return CompactionView(found, self.compacted_to, since, due)
 
     def compaction_outlook(self, now_ms: int) -> Outlook:
@@ -50,19 +52,19 @@ class LogCompact(LogCut):
         segments = self.segments
         return outlook_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
 
-    def _first_timestamp(self, dirty: list[Segment]) -> int:
+    def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
         """That of the first batch that no pass has seen, capped by broker time."""
         if not dirty:
             return NO_TIMESTAMP
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
                 if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[COUNT]:
-                    return min(fields[7], dirty[0].since_ms or dirty[0].newest_ms)
+                    return min(fields[7], dirty[0].since_ms or dirty[0].newest_ms(now_ms))
         except (Damage, CorruptLog, FileNotFoundError):
             pass  # whoever compacts, or reads, meets it
         except OSError as error:
             self._read_failed(error)
-        return dirty[0].newest_ms
+        return dirty[0].newest_ms(now_ms)
 
     def begin_compaction(
         self,
@@ -78,7 +80,7 @@ class LogCompact(LogCut):
         `CorruptLog`, `StorageFull`, `StorageFailed`; `Abandoned` if retention has left fewer since."""
         self._settle_last_swap()
         segments, state, config = self._segments, self._state, self.config
-        found = compactable([segment.info for segment in segments], config, now_ms, self._high_watermark)
+        found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
             raise Abandoned(f"{len(found)} segments may be compacted, not {count}")
         return CompactionPass(

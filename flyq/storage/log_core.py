@@ -147,7 +147,8 @@ class LogCore:
     @property
     def segments(self) -> tuple[SegmentInfo, ...]:
         """All segments, oldest first; the last one is active."""
-        return tuple(segment.info for segment in self._segments)
+        now_ms = self._clock.wall_ms()
+        return tuple(segment.info_at(now_ms) for segment in self._segments)
 
     @property
     def recovery_point(self) -> RecoveryPoint:

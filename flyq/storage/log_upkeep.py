@@ -41,8 +41,7 @@ class LogUpkeep(LogIndex):
 
     def _describe(self, segment: Segment) -> SegmentDescription:
         index = segment.index
-        info = segment.info._replace(max_timestamp=segment.max_timestamp)
-        return SegmentDescription(*info, index.entries, index.size, index.tag, bool(self._why_stale(segment)))
+        return SegmentDescription(*segment.info, index.entries, index.size, index.tag, bool(self._why_stale(segment)))
 
     def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
         """Worker: by base offset, what the disk tells of each segment. Records are counted for so long at the most."""

@@ -25,6 +25,8 @@ from flyq.storage.sealed_index import IndexDamaged, SealedIndex, write_sealed
 LOG_SUFFIX = ".log"
 DELETED_SUFFIX = ".deleted"
 SEGMENT_SUFFIXES = (LOG_SUFFIX, OFFSETS.suffix, TIMES.suffix)
+_CLOCK_SKEW_MS = 60_000
+"""How far a timestamp may be ahead of the broker's clock before it counts as in the future."""
 
 
 class ShortWrite(OSError):
@@ -106,13 +108,21 @@ class Segment:
 
     @property
     def info(self) -> SegmentInfo:
-        """The segment as retention and compaction see it."""
-        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms, self.sealed)
+        """The segment's offsets, size and largest timestamp."""
+        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.max_timestamp, self.sealed)
 
-    @property
-    def newest_ms(self) -> int:
-        """The time from which the segment ages: its largest timestamp, capped at the time of the last append."""
-        return min(self.max_timestamp, self.written_ms) if self.written_ms else self.max_timestamp
+    def info_at(self, now_ms: int) -> SegmentInfo:
+        """The segment as retention and compaction see it."""
+        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms(now_ms), self.sealed)
+
+    def newest_ms(self, now_ms: int) -> int:
+        """The time from which the segment ages: its largest timestamp or, while that is in the future, its last append.
+
+        The broker's clock may have been slow at the append, so a timestamp counts again once the clock has reached it.
+        """
+        if self.written_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
+            return min(self.max_timestamp, self.written_ms)
+        return self.max_timestamp
 
     def recover_written_ms(self, now_ms: int) -> None:
         """Set `written_ms` after a restart.

@@ -9,12 +9,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from flyq.host.clock import ManualClock
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.records.builder import encode_batch
 from flyq.replica.outputs import Roll
 from flyq.replica.steps import perform
 from flyq.storage.log import Log
 from flyq.storage.retention import EXPIRED_ROLL_MS, segments_to_delete
-from tests.unit.storage.log_helpers import NOW, batch, config, new_log, put, reopen
+from tests.unit.storage.log_helpers import IDENTITY, NOW, batch, config, new_log, put, reopen
 
 FUTURE = NOW * 1000
 
@@ -89,3 +91,18 @@ def test_a_follower_that_rolls_after_its_leader_deletes_the_segment(tmp_path: Pa
     log.advance_log_start(1)
     assert perform(log, Mock(), Roll(), NOW) == 1
     assert log.size_bytes == 0
+
+
+@pytest.mark.parametrize("skew_ms", [0, 5000])
+def test_correcting_a_slow_broker_clock_does_not_expire_new_records(tmp_path: Path, skew_ms: int) -> None:
+    behind_ms = 30 * 86_400_000
+    clock = ManualClock(NOW - behind_ms)
+    settings = config(cleanup_policy="compact,delete", min_compaction_lag_ms=60_000)
+    log = Log.create(OsFileSystem(), f"{tmp_path}/orders-0", IDENTITY, settings, clock)
+    log.begin_epoch(1)
+    put(log, batch(timestamp=NOW + skew_ms), now_ms=clock.wall_ms())
+    clock.advance(behind_ms / 1000)
+    log.roll()
+    log.high_watermark = 1
+    assert expires_after(log, NOW + skew_ms + settings.retention_ms)
+    assert not log.compaction_view(NOW).segments
