@@ -59,6 +59,8 @@ class Copies:
         """So many there are (P4)."""
         self.expiry = float("inf")
         """Seconds after which an idle producer is forgotten (P4)."""
+        self.evicts = False
+        """Whether the producer limit is low enough to evict producers."""
         self.appended_at: dict[tuple[PartitionId, int], dict[int, list[tuple[int, float]]]] = {}
         """The batches of a producer that each node has appended and not lost since: base offset and when."""
         self.rested: dict[tuple[PartitionId, int], set[int]] = {}

@@ -517,7 +517,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
     with switched_off(name):
         for number in range(seeds):
             try:
-                run_seed(first + number, steps_each, raft=False)
+                run_seed(first + number, steps_each, raft=False, evict="evict" in name)
             except AssertionError as error:
                 return number + 1, str(error).partition("\n")[0]
     return None

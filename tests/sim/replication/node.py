@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from flyq.broker.joining import LEVEL
 from flyq.host.sim_filesystem import SimFileSystem
 from flyq.metadata.delta import delta_between
 from flyq.metadata.image import MetadataImage, TopicState
@@ -109,7 +110,7 @@ class Node:
         world.oracle.recovered(self, report.logs)
         damaged = {*report.damaged, *report.missing, *life.damaged.partitions}
         self.offline = damaged
-        self.registration = Registration(self.id, {}, lossy=life.lossy.partitions, damaged=damaged)
+        self.registration = Registration(self.id, {}, lossy=life.lossy.partitions, damaged=damaged, level=LEVEL)
         self.registration.raised(life.incarnation, life.nonce, life.tried)
         self.lease = Lease(life.incarnation)
         world.after(0.001, self.apply_next, self.life)

@@ -134,6 +134,11 @@ class Oracle(Losses):
                 continue
             self.world.counts["producer compared"] += 1
             mine, fold = found.get(number), wanted.get(number)
+            if self.evicts and number in log.producers.evicted:
+                if mine is None:
+                    continue
+                if fold is not None:  # a replica that was reset may have only the end of the window
+                    fold = fold[0], fold[1][-len(mine[1]) :]
             if not known_below and mine is not None and fold is not None:
                 mine = mine[0], mine[1][-len(fold[1]) :]
             if mine is not None and fold is not None and mine[1][0][2] in self.rested.get((partition, number), ()):

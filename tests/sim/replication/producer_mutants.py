@@ -17,6 +17,7 @@ from flyq.storage.log_append import LogAppend
 from flyq.storage.log_core import LogCore
 from flyq.storage.log_cut import LogCut
 from flyq.storage.producer_check import judge
+from flyq.storage.producer_evictions import EvictedProducers
 from flyq.storage.producer_state import ProducerState, ProducerTable, SeenBatch
 from tests.sim.replication.switched import Patches, mutant
 
@@ -235,3 +236,22 @@ def p2_epochs_do_not_begin_anew() -> Patches:
             self._states[number] = msgspec.structs.replace(state, window=window)
 
     yield ProducerTable, "appended", keep
+
+
+@mutant
+def p2_snapshots_omit_evicted_ids() -> Patches:
+    """P2, F6: evicted ids are lost in a restart, a truncation or a reset."""
+    yield EvictedProducers, "rows", lambda self, now_ms: []
+
+
+@mutant
+def p3_evicted_producers_are_accepted() -> Patches:
+    """P3: the retry of an evicted producer's first batch is appended again."""
+
+    def accept(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
+        header = batches[0][1]
+        if header.base_sequence == 0 and table.live(header.producer_id, now_ms) is None:
+            return None
+        return judge(table, batches, now_ms, may_evict)
+
+    yield log_append, "judge", accept

@@ -11,6 +11,7 @@ import random
 from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partialmethod
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
@@ -19,7 +20,7 @@ from flyq.metadata.reply import Reply
 from flyq.model.errors import DuplicateSequence, FencedProducer, OutOfOrderSequence, UnknownProducer
 from flyq.model.ids import PartitionId
 from flyq.replica.outputs import Answer
-from flyq.storage import producer_check, producer_state
+from flyq.storage import producer_check, producer_evictions, producer_state
 
 if TYPE_CHECKING:
     from tests.sim.replication.node import Node
@@ -30,6 +31,7 @@ FLIGHT = 5
 ASK_SECONDS = 0.3
 FEW_SEQUENCES = 256
 EXPIRY_SECONDS = 8.0
+EVICTION_LIMIT = 2
 
 
 class Request(NamedTuple):
@@ -95,6 +97,8 @@ class Producers:
         """What this seed's producers are like."""
         self.depth = rng.choice((1, 2, FLIGHT, FLIGHT))
         self.each = rng.choice((1, 1, 2))
+        if self.world.oracle.evicts:
+            self.each += EVICTION_LIMIT
         self.answer_loss = rng.choice((0, 0, 0.1, 0.3))
         self.repeats = rng.choice((0, 0.05, 0.2))
         self.bumps = rng.choice((0, 0, 0.01, 0.05))
@@ -111,8 +115,12 @@ class Producers:
             (producer_check, {"SEQUENCE_MASK": mask, "_BEHIND": self.sequences // 2}),
         ]
         if self.expiry < float("inf"):
-            values.append((producer_state, {"PRODUCER_EXPIRY_MS": int(self.expiry * 1000)}))
+            expiry = {"PRODUCER_EXPIRY_MS": int(self.expiry * 1000)}
+            values += [(producer_state, expiry), (producer_evictions, expiry)]
         with ExitStack() as stack:
+            if self.world.oracle.evicts:
+                constructor = partialmethod(producer_state.ProducerTable.__init__, EVICTION_LIMIT)
+                stack.enter_context(patch.object(producer_state.ProducerTable, "__init__", constructor))
             for module, names in values:
                 stack.enter_context(patch.multiple(module, **names))
             yield
@@ -282,6 +290,11 @@ class Producers:
         if not isinstance(error, UnknownProducer | OutOfOrderSequence | DuplicateSequence | FencedProducer):
             return
         if sent is not owner.flight[0] and isinstance(error, UnknownProducer | OutOfOrderSequence):
+            return
+        if self.world.oracle.evicts and isinstance(error, FencedProducer) and "evicted" in error.message:
+            self.world.counts["producer evicted"] += 1
+            self._give_up(owner)
+            owner.identity, owner.bumping = None, False
             return
         forgotten = isinstance(error, UnknownProducer) and self.world.now - owner.newest_done >= self.expiry
         assert forgotten or self._lenient(request.partition), f"P3: {request} is told {error!r}, and nothing was lost"

@@ -4,7 +4,7 @@
 
 Every third seed has the real Raft of each broker behind its metadata, the others an ideal log; every fourth has
 compacted topics; in every fourth or so leaders hear acknowledgements that come late (`traps.py`). `--raft`, `--ideal`,
-`--compact` and `--late-acks` choose one for all.
+`--compact` and `--late-acks` choose one for all. `--evict` limits each partition to two producers.
 Prints seeds, steps, steps a second and violations; a failing seed with its last events and the command that replays
 it. Exit code 1 if one failed.
 """
@@ -38,17 +38,22 @@ def run_seed(
     raft: bool | None = None,
     compact: bool | None = None,
     late_acks: bool | None = None,
+    evict: bool = False,
 ) -> World:
     """One run, healed at its end. Raises `AssertionError` that says how to replay it. `raft`: real Raft or an ideal
     log, None = by the seed; `compact`: compacted topics (over an ideal log), None = by the seed; `late_acks`: the trap,
-    None = by the seed."""
+    None = by the seed; `evict`: a producer limit that causes evictions."""
     shape = random.Random(seed)
     brokers = shape.choice((3, 3, 3, 3, 5, 5, 1))
     late_acks = shape.randrange(LATE_ACKS_EVERY) == 0 if late_acks is None else late_acks
     compact = raft is None and seed % COMPACT_EVERY == 1 if compact is None else compact
     raft = not compact and (seed % RAFT_EVERY == 0 if raft is None else raft)
-    make = _compacting if compact else _with_raft if raft else _ideal
-    world, faults = make(seed, brokers, node_class)
+    world_class, faults_class = (
+        (CompactingWorld, CompactingFaults) if compact else (RaftWorld, RaftFaults) if raft else (World, Faults)
+    )
+    world = world_class(seed, brokers, node_class)
+    world.oracle.evicts = evict
+    faults = faults_class(world)
     if late_acks:
         faults.often(world.traps.late_acks)
     try:
@@ -62,23 +67,9 @@ def run_seed(
             f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{story}\n"
             f"replay: python -m tests.sim.replication.run --first {seed} --seeds 1 --steps {steps} "
             f"{'--compact' if compact else '--raft' if raft else '--ideal'} --{'' if late_acks else 'no-'}late-acks"
+            f"{' --evict' if evict else ''}"
         ) from error
     return world
-
-
-def _ideal(seed: int, brokers: int, node_class: type[Node]) -> tuple[World, Faults]:
-    world = World(seed, brokers, node_class)
-    return world, Faults(world)
-
-
-def _with_raft(seed: int, brokers: int, node_class: type[Node]) -> tuple[World, Faults]:
-    world = RaftWorld(seed, brokers, node_class)
-    return world, RaftFaults(world)
-
-
-def _compacting(seed: int, brokers: int, node_class: type[Node]) -> tuple[World, Faults]:
-    world = CompactingWorld(seed, brokers, node_class)
-    return world, CompactingFaults(world)
 
 
 def main() -> int:
@@ -89,8 +80,9 @@ def main() -> int:
     parser.add_argument("--compact", action="store_true", default=None, help="compacted topics in every seed")
     trap = "acknowledgements that come late, in every seed or in none"
     parser.add_argument("--late-acks", action=argparse.BooleanOptionalAction, help=trap)
+    parser.add_argument("--evict", action="store_true", help="evict producers in every seed")
     options = parser.parse_args()
-    chosen = {name: getattr(options, name) for name in ("raft", "compact", "late_acks")}
+    chosen = {name: getattr(options, name) for name in ("raft", "compact", "late_acks", "evict")}
     return run_seeds(options, lambda seed: run_seed(seed, options.steps, **chosen))
 
 

@@ -49,3 +49,12 @@ def test_every_rule_says_what_it_is() -> None:
     assert len(MUTANTS) >= 25
     assert all(make.__doc__ for make in MUTANTS.values())
     assert set(QUICK) <= set(MUTANTS)
+
+
+def test_evicting_producers_duplicates_nothing() -> None:
+    assert sum(run_seed(seed, evict=True).counts["producer evicted"] for seed in range(8)) > 0
+
+
+@pytest.mark.parametrize("name", ["p2_snapshots_omit_evicted_ids", "p3_evicted_producers_are_accepted"])
+def test_an_unsafe_eviction_is_detected(name: str) -> None:
+    assert hunt(name, 100_000, 30) is not None
