@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from flyq.client.consumer import Consumer
     from flyq.client.group_consumer import GroupConsumer
 
-_RESET = {From.STORED: "latest", From.START: "earliest", From.END: "latest"}
+_RESET = {From.STORED: None, From.START: "earliest", From.END: "latest"}
 
 
 def check_spec(spec: OffsetSpec) -> None:

@@ -156,7 +156,7 @@ class Client:
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int = 1_000,
         listener: Any = None,
-        auto_offset_reset: str = "latest",
+        auto_offset_reset: str | None = None,
         fetch_max_wait_ms: int = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 16 * MIB,
@@ -173,7 +173,7 @@ class Client:
         if any(not isinstance(topic, str) for topic in topics):
             raise UsageError("topics are names; partitions are given as partitions=[TopicPartition(...)]")
         settings = ConsumerSettings(
-            auto_offset_reset=auto_offset_reset,
+            auto_offset_reset="latest" if auto_offset_reset is None else auto_offset_reset,
             fetch_max_wait_ms=fetch_max_wait_ms,
             fetch_min_bytes=fetch_min_bytes,
             fetch_max_bytes=fetch_max_bytes,
@@ -193,6 +193,7 @@ class Client:
                 max_poll_interval_ms=max_poll_interval_ms,
                 enable_auto_commit=enable_auto_commit,
                 auto_commit_interval_ms=auto_commit_interval_ms,
+                explicit_reset=auto_offset_reset is not None,
             )
             consumer = GroupConsumer(cluster, settings, topics, chosen, group, self._heartbeats, listener)
         elif group_instance_id is not None or partition_assignment_strategy or listener is not None:

@@ -19,7 +19,7 @@ from flyq.client.heartbeats import Heartbeats
 from flyq.client.holdings import Holding, Holdings
 from flyq.client.membership import Event, Membership, Stamp
 from flyq.client.metadata import TopicView
-from flyq.client.partition_state import POLICY
+from flyq.client.partition_state import POLICY, Reset
 from flyq.client.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
@@ -52,7 +52,12 @@ class GroupLife:
         self.conflict: FlyqError | None = None
         """What the next call raises."""
         self.commits_itself = group.enable_auto_commit
-        self.stores_start = settings.auto_offset_reset == "latest"
+        fetcher.upkeep.resumes_at_log_start = not group.explicit_reset
+        # An explicit "latest" without automatic commits asks for the end of the log on every start.
+        self.stores_start = settings.auto_offset_reset == "latest" and (
+            group.enable_auto_commit or not group.explicit_reset
+        )
+        self._start_times: dict[PartitionKey, Reset] = {}
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -93,6 +98,7 @@ class GroupLife:
         )  # fmt: skip
         self.rebalance.subscribed(views)
         self.rebalance.stores_start = self.stores_start
+        self.rebalance.start_times = self._start_times
         self._fetcher.upkeep.pinned = True
         self._heartbeats.add(membership)
         self.start_committing()
@@ -123,7 +129,7 @@ class GroupLife:
 
     async def _store_start(self, topic_ids: Mapping[TopicPartition, int]) -> None:
         if self.stores_start:
-            await start_offsets.store_log_ends(self._cluster, self._group.group_id, topic_ids)
+            self._start_times.update(await start_offsets.store_log_ends(self._cluster, self._group.group_id, topic_ids))
 
     def _tell(self, events: list[Event]) -> None:
         """In the thread of heartbeats."""
@@ -166,7 +172,7 @@ class GroupLife:
             holding.ready = True
             self.holdings.add(holding)
             self.holdings.place(holding, tp, state.partitions[tp])
-            start_offsets.set_position(state, holding, found[holding.key])
+            start_offsets.set_position(state, holding, found[holding.key], self._start_times.get(holding.key))
         self._fetcher.changed()
         self.start_committing()
 

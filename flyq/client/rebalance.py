@@ -50,6 +50,8 @@ class Rebalance:
         self.topics: dict[str, TopicView] = {}
         """The subscribed topics, as they were when this consumer subscribed."""
         self.stores_start = False
+        self.start_times: Mapping[PartitionKey, Reset] = {}
+        """The subscription time of partitions whose end could not be looked up then."""
         self.listening = asyncio.Event()
         """Set once the listener may be called."""
         self.commits_itself = group.enable_auto_commit
@@ -263,7 +265,7 @@ class Rebalance:
         state.assign(chosen.items(), Reset(AT_EARLIEST) if is_new else self._policy)
         reading = state.partitions[tp]
         self._holdings.place(holding, tp, reading)
-        start_offsets.set_position(state, holding, entry)
+        start_offsets.set_position(state, holding, entry, self.start_times.get(holding.key))
         if (offset := self._seeks.pop(holding.key, None)) is not None:
             state.move(reading, offset)
             holding.moved(offset)

@@ -136,6 +136,8 @@ class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_poll_interval_ms: int = 300_000
     enable_auto_commit: bool = True
     auto_commit_interval_ms: int = 1_000
+    explicit_reset: bool = False
+    """Whether the application chose `auto_offset_reset`."""
 
     def __post_init__(self) -> None:
         for name, value, most in (("group_id", self.group_id, MAX_GROUP_ID),

@@ -7,6 +7,7 @@ the same place. The first writer wins, and the first commit replaces them.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -24,20 +25,25 @@ from flyq.protocol.messages import AT_EARLIEST, AT_LATEST
 from flyq.protocol.offset_messages import CommittedPartition, OffsetCommitPartition, OffsetCommitRequest
 
 
-async def store_log_ends(cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int]) -> None:
+async def store_log_ends(
+    cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int]
+) -> dict[PartitionKey, Reset]:
     """Store the current end as the start offset of each partition that has no offset in the group.
 
     An unavailable partition must not keep the others from being consumed, so failures are left to the consumer that
-    is assigned the partition.
+    is assigned the partition. Return a lookup by the current time for each partition whose end is unknown.
     """
     timeout = cluster.settings.request_timeout_ms / 4000  # three steps, and time is left to join
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
+    unknown = set(keys.values())
     with suppress(FlyqError):
         stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout)
         missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
         ends = await list_offsets(cluster, missing, timeout=timeout)
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}
+        unknown = {keys[tp] for tp in missing} - offsets.keys()
         await store(cluster, group, offsets, timeout)
+    return dict.fromkeys(unknown, Reset(int(time.time() * 1000)))
 
 
 async def store(cluster: Cluster, group: bytes, offsets: Mapping[PartitionKey, int], timeout: float) -> bool:
@@ -52,8 +58,8 @@ async def store(cluster: Cluster, group: bytes, offsets: Mapping[PartitionKey, i
     return stored
 
 
-def set_position(fetch: FetchState, holding: Holding, entry: CommittedPartition) -> None:
-    """Move a newly assigned partition to the group's committed offset or start offset, if it has one."""
+def set_position(fetch: FetchState, holding: Holding, entry: CommittedPartition, fallback: Reset | None) -> None:
+    """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = holding.state
     assert state is not None
     holding.begin_at(None if entry.initial else as_offset(entry), entry.index)
@@ -61,3 +67,5 @@ def set_position(fetch: FetchState, holding: Holding, entry: CommittedPartition)
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
     elif entry.offset >= 0:
         fetch.move(state, entry.offset)
+    elif fallback is not None:
+        fetch.look_up(state, fallback)

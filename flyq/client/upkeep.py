@@ -36,6 +36,8 @@ class Upkeep:
         self.pinned = False
         """A group gives partitions of one topic id, and takes them back when the topic is gone: a topic that was made
         again is another one."""
+        self.resumes_at_log_start = False
+        """Whether an offset below the log start moves there, regardless of the policy."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
@@ -81,7 +83,8 @@ class Upkeep:
         """The user has come to the partition's error. Does `auto_offset_reset` say how to go on?"""
         if self._policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
-        self.reset(state, self._policy, state.error.message)
+        to_start = self.resumes_at_log_start and state.fetch_from < state.error.details.get("start", 0)
+        self.reset(state, Reset(AT_EARLIEST) if to_start else self._policy, state.error.message)
         return True
 
     def unplaced(self) -> bool:
@@ -173,6 +176,9 @@ class Upkeep:
         ends = [tp for tp, a in answers.items() if isinstance(a, OffsetResult) and a.offset < 0]
         if ends:  # nothing is that new: go on at the end
             answers |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
+            # A record written between the two requests would be skipped.
+            again = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
+            answers |= {tp: a for tp, a in again.items() if isinstance(a, FlyqError) or a.offset >= 0}
         self._follow()  # an answer counts only for the topic that was asked
         left = False
         for state, generation in asked:

@@ -12,8 +12,11 @@ from flyq.metadata.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.group_image import START_OFFSETS_LEVEL, GroupState, OffsetEntry
 from flyq.metadata.image import MetadataImage, TopicState
 from flyq.metadata.records import Record
-from flyq.model.errors import GroupFull
+from flyq.model.errors import GroupFull, InvalidRequest
 from flyq.model.ids import START_MEMBER
+
+MAX_START_OFFSETS = 100_000
+"""Of one command. More would stall every broker and could use up the space of all groups."""
 
 
 def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:
@@ -25,7 +28,7 @@ def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[
         group.set_deleted_topic(topic.name, None)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions)), topic.created_ms)
 
-    return _change_groups(image, index, lambda group: topic.name in group.deleted_topics, change)
+    return _change_groups(image, index, lambda group: topic.name in group.deleted_topics, change, len(topic.partitions))
 
 
 def partitions_added(image: MetadataImage, index: int, topic: TopicState, total: int) -> tuple[Record, ...]:
@@ -39,7 +42,7 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
         time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)
 
-    return _change_groups(image, index, lambda group: _consumes(group, topic), change)
+    return _change_groups(image, index, lambda group: _consumes(group, topic), change, total - len(topic.partitions))
 
 
 def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: int) -> tuple[Record, ...]:
@@ -55,7 +58,8 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
 
 
 def _consumes(group: GroupState, topic: TopicState) -> bool:
-    return any(key[0] == topic.topic_id for key in group.offsets) or group.subscribes_to(topic.name)
+    """Subscribing is not enough: a group that never commits would return to its start offsets on every restart."""
+    return any(key[0] == topic.topic_id for key in group.offsets)
 
 
 def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:
@@ -70,11 +74,22 @@ def _change_groups(
     index: int,
     is_affected: Callable[[GroupState], bool],
     change: Callable[[PartitionDraft, GroupDraft], None],
+    new_partitions: int = 0,
 ) -> tuple[Record, ...]:
+    affected = [
+        (partition, sorted(group_id for group_id, group in partition.groups.items() if is_affected(group)))
+        for partition in (image.groups.partitions if image.groups is not None else ())
+    ]
+    count = sum(len(group_ids) for _, group_ids in affected)
+    if count * new_partitions > MAX_START_OFFSETS:
+        raise InvalidRequest(
+            f"{new_partitions} new partitions for the topic's {count} consumer groups exceed the limit of "
+            f"{MAX_START_OFFSETS} start offsets per request; add partitions in smaller steps or delete unused groups"
+        )
     records: list[Record] = []
-    for partition in image.groups.partitions if image.groups is not None else ():
+    for partition, group_ids in affected:
         draft = PartitionDraft(partition, index)
-        for group_id in sorted(group_id for group_id, group in partition.groups.items() if is_affected(group)):
+        for group_id in group_ids:
             change(draft, draft.group(group_id))
         records += draft.record()
     return tuple(records)

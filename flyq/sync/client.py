@@ -171,7 +171,7 @@ class Client:
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int = 1_000,
         listener: Any = None,
-        auto_offset_reset: str = "latest",
+        auto_offset_reset: str | None = None,
         fetch_max_wait_ms: int = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 16 * MIB,

@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-from flyq import TopicPartition, sync
+from flyq import Retry, TopicPartition, sync
+from flyq.client import leaders
+from flyq.model.errors import HandlerFailed, NotLeader
 from tests.integration.sync.conftest import Program
 
 
@@ -167,3 +169,86 @@ def test_a_listener_can_use_the_consumer_being_entered(client: sync.Client, addr
 
     with client.consumer(topic, group_id=topic, listener=Rewind()) as consumer:
         assert read(consumer, 1) == [b"before"]
+
+
+@pytest.mark.parametrize("auto_commit", [True, False])
+@pytest.mark.parametrize("reset", [None, "latest"])
+def test_the_offset_is_below_the_log_start(
+    client: sync.Client, address: str, topic: str, reset: str | None, auto_commit: bool
+) -> None:
+    tp = TopicPartition(topic, 0)
+    write(address, topic, 1, b"before")
+    with client.consumer(topic, group_id=topic, enable_auto_commit=auto_commit):
+        pass
+    write(address, topic, 1, b"deleted")
+    write(address, topic, 1, b"kept")
+    client.admin.delete_records({tp: 2})
+    settings: dict[str, Any] = {"auto_offset_reset": reset} if reset else {}
+    with client.consumer(topic, group_id=topic, **settings) as consumer:
+        deadline = time.monotonic() + 20
+        while not client.events.counts["offset_reset"] and time.monotonic() < deadline:
+            time.sleep(0.01)
+        assert consumer.position(tp) == (3 if reset else 2)
+
+
+@pytest.mark.parametrize("how", ["grow", "recreate"])
+def test_explicit_latest_without_commits_always_starts_at_the_end(
+    client: sync.Client, address: str, topic: str, how: str
+) -> None:
+    settings: dict[str, Any] = {"group_id": topic, "auto_offset_reset": "latest", "enable_auto_commit": False}
+    with client.consumer(topic, **settings):
+        change(client, topic, how)
+    assert not client.admin.group_offsets(topic)
+    write(address, topic, 3, b"missed")
+    with client.consumer(topic, **settings) as consumer:
+        write(address, topic, 3, b"live")
+        assert read(consumer, 3) == [b"live"] * 3
+
+
+def test_explicit_latest_with_manual_commits_reads_new_partitions(
+    client: sync.Client, address: str, topic: str
+) -> None:
+    settings: dict[str, Any] = {"group_id": topic, "auto_offset_reset": "latest", "enable_auto_commit": False}
+    with client.consumer(topic, **settings) as consumer:
+        write(address, topic, 1, b"first")
+        assert read(consumer, 1) == [b"first"]
+        consumer.commit()
+    change(client, topic, "grow")
+    write(address, topic, 3, b"after")
+    with client.consumer(topic, **settings) as consumer:
+        assert read(consumer, 3) == [b"after"] * 3
+
+
+def test_a_partition_has_no_leader_at_subscription(address: str, topic: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    tp = TopicPartition(topic, 0)
+    write(address, topic, 1, b"before")
+    elected, locate = threading.Event(), leaders.locate
+
+    async def locate_once_elected(*args: Any) -> Any:
+        return await locate(*args) if elected.is_set() else ({}, {tp: NotLeader("no leader")})
+
+    monkeypatch.setattr(leaders, "locate", locate_once_elected)
+    with sync.connect(address, request_timeout_ms=2000) as client, client.consumer(topic, group_id=topic) as consumer:
+        write(address, topic, 1, b"after")
+        elected.set()
+        write(address, topic, 1, b"last")
+        assert read(consumer, 2) == [b"after", b"last"]
+
+
+def test_seeking_during_run_repeats_every_record_in_order(client: sync.Client, address: str, topic: str) -> None:
+    seen: list[int] = []
+
+    def handle(record: Any) -> None:
+        seen.append(record.offset)
+        if seen == [0, 1]:
+            consumer.seek_to_beginning()
+        if record.offset == 3:
+            raise ValueError("stop")
+
+    with client.consumer(topic, group_id=topic) as consumer:
+        for _ in range(4):
+            write(address, topic, 1, b"value")
+        with pytest.raises(HandlerFailed):
+            consumer.run(handle, retry=Retry(attempts=1))
+    assert seen == [0, 1, 0, 1, 2, 3]
+    assert client.admin.group_offsets(topic)[TopicPartition(topic, 0)].offset == 3

@@ -8,10 +8,11 @@ import pytest
 from flyq.groups.expiry import expired
 from flyq.metadata import group_draft
 from flyq.metadata.commands import AddPartitions, CreateTopic, DeleteTopic, SetFeatureLevel
+from flyq.metadata.controller import handle
 from flyq.metadata.group_commands import DeleteGroup, JoinGroup
 from flyq.metadata.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.snapshot import decode_image, encode_image
-from flyq.model.errors import GroupHasMembers, OffsetConflict
+from flyq.model.errors import GroupHasMembers, InvalidRequest, OffsetConflict
 from flyq.model.ids import START_MEMBER
 from tests.unit.metadata.test_groups import TOPIC, Cluster, G, register
 
@@ -103,3 +104,17 @@ def test_a_full_offsets_partition_does_not_block_topic_changes(monkeypatch: pyte
     monkeypatch.setattr(group_draft, "MAX_OFFSETS_PARTITION_BYTES", cluster.groups.partition_of(G).size + 400)
     cluster.ok(AddPartitions(TOPIC, 8, 4))
     assert offsets(cluster) == {(TOPIC, 0): 7, (TOPIC, 4): 0}
+
+
+@pytest.mark.parametrize("recreate", [False, True])
+def test_too_many_start_offsets_are_refused(recreate: bool) -> None:
+    cluster = with_commit()
+    for number in range(100):
+        assert cluster.commit(1, seq=1, epoch=0, previous=0, group=b"group-%d" % number) is None
+    if recreate:
+        cluster.ok(DeleteTopic(TOPIC, 2000))
+    command = CreateTopic("t", 1000, 1) if recreate else AddPartitions(TOPIC, 1004, 4)
+    records, reply = handle(cluster.image, 1000, command)
+    assert not records
+    with pytest.raises(InvalidRequest, match="1000 new partitions for the topic's 101 consumer groups"):
+        reply.unwrap()
