@@ -13,6 +13,7 @@ from flyq.metadata.commands import BrokerEndpoint, Command, RegisterBroker
 from flyq.metadata.delta import delta_between
 from flyq.metadata.group_commands import Commit
 from flyq.metadata.group_delta import GroupsDelta, groups_delta
+from flyq.metadata.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image import MetadataImage
 from flyq.metadata.reply import Reply
 from flyq.model.errors import FlyqError, OutcomeUnknown
@@ -96,7 +97,9 @@ class Broker:
             return
         self.incarnation = max(self.incarnation, mine.incarnation if mine else 0) + 1
         tried = [(self.incarnation, self.nonce())]
-        command = RegisterBroker(self.id, self.incarnation, self.nonce(), _ENDPOINTS, None, tried)
+        command = RegisterBroker(
+            self.id, self.incarnation, self.nonce(), _ENDPOINTS, None, tried, level=START_OFFSETS_LEVEL
+        )
         self.propose(command, lambda index, reply: self.register(life))
         self.world.after(2.0, self.register, life)
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from flyq.client.group_member import State
-from flyq.metadata.commands import AddPartitions, Command, CreateTopic, DeleteTopic
+from flyq.metadata.commands import AddPartitions, Command, CreateTopic, DeleteTopic, SetFeatureLevel
 from flyq.metadata.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets, SetGroup
-from flyq.metadata.group_image import GroupState
+from flyq.metadata.group_image import START_OFFSETS_LEVEL, GroupState
 from tests.sim.groups.broker import UP, Broker
 from tests.sim.groups.consumer import Consumer, Stranger
 from tests.sim.groups.oracle import require
@@ -31,6 +31,9 @@ class Faults:
     def begin(self) -> None:
         world, rng = self.world, self.world.rng
         world.run_until(world.now + 10, lambda: all(b.state == UP for b in world.brokers.values()))
+        if world.seed % 2:
+            world.commit(SetFeatureLevel(START_OFFSETS_LEVEL))
+            assert world.consensus.image.feature_level == START_OFFSETS_LEVEL
         world.commit(CreateOffsetsTopic(rng.choice((1, 2, 4))))
         world.commit(CreateTopic("a", rng.choice((1, 3, 6)), 1))
         world.commit(CreateTopic("b", 2, 1))

@@ -11,8 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.client.group_member import State
 from flyq.metadata import group_commands as g
-from flyq.metadata.commands import Command, DeleteTopic
-from flyq.metadata.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition, whole_cost
+from flyq.metadata.commands import AddPartitions, Command, CreateTopic, DeleteTopic
+from flyq.metadata.group_image import (
+    START_OFFSETS_LEVEL,
+    GroupsImage,
+    GroupState,
+    OffsetEntry,
+    OffsetsPartition,
+    whole_cost,
+)
 from flyq.metadata.group_records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot import encode_image
@@ -92,7 +99,10 @@ class Oracle:
         self, command: Command, outcome: Outcome, group_id: bytes, old: GroupState | None, new: GroupState | None
     ) -> None:
         old, now = old or GroupState(), new or GroupState()
-        require(new is None or len(now.members) or len(now.offsets), "O4: an empty group is still there")
+        require(
+            new is None or len(now.members) or len(now.offsets) or len(now.deleted_topics),
+            "O4: an empty group is still there",
+        )
         owners: dict[Key, bytes] = {}
         for member in now.members.values():
             for key, since in member.assigned.items():
@@ -131,6 +141,10 @@ class Oracle:
                 require(entry is None and not len(old.members), "O4: expired under members")
                 assert was is not None
                 require(max(was.time_ms, old.emptied_ms) < command.before_ms, "O4: expired too early")
+            elif isinstance(command, AddPartitions | CreateTopic):
+                self.world.counts["start offset"] += 1
+                require(outcome.before.feature_level >= START_OFFSETS_LEVEL, "a start offset below its feature level")
+                require(was is None and entry is not None and entry.offset == 0, "a wrong start offset:", was, entry)
             else:
                 require(isinstance(command, DeleteTopic) and entry is None, "changed by", command)
 
