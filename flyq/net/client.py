@@ -73,7 +73,7 @@ class ClientConnection(FrameConnection):
         self._upgraded: asyncio.Future[None] = loop.create_future()
         self._room: asyncio.Future[None] | None = None
         self._pulse: asyncio.TimerHandle | None = None
-        self._asked = False
+        self._received_before_heartbeat: float | None = None
         self._lost: FlyqError | None = None
         self.throttled_until = 0.0
         """The broker wants no further requests before (the loop's clock): a quota is used up."""
@@ -297,11 +297,11 @@ class ClientConnection(FrameConnection):
     def _beat(self) -> None:
         """Notice a dead peer: TCP alone would take many minutes."""
         silent = self._loop.time() - self.last_received
-        if silent >= _HEARTBEAT_SECONDS and self._asked:
+        if self.last_received == self._received_before_heartbeat:
             self._give_up(ConnectionLost(f"nothing came for {silent:.0f} s"))
             return
-        self._asked = silent >= _HEARTBEAT_SECONDS / 2
-        if self._asked:
+        if silent >= _HEARTBEAT_SECONDS / 2:
+            self._received_before_heartbeat = self.last_received
             self.send_frame(Kind.HEARTBEAT, 0, 0, 0, b"")
         self._pulse = self._loop.call_later(_HEARTBEAT_SECONDS, self._beat)
 
