@@ -22,6 +22,7 @@ from flyq.gateway.origin import split_host
 from flyq.gateway.protocol import GatewayCounts
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import Clock, SystemClock
+from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError
@@ -182,12 +183,19 @@ class Broker:
         names = [self._config.listen.host] if self._config.listen.host not in _ANY_ADDRESS else []
         if self._advertised is not None:
             names.append(self._advertised[0])
+        allowed = descriptor_budget(self._config.storage.open_segment_files).connections
+        if allowed < limits.max_connections:
+            _log.warning(
+                "the limit on open files allows only %d connections; raise it (ulimit -n, LimitNOFILE=) or lower "
+                "limits.max_connections",
+                allowed,
+            )
         return Gateway(
             core.registry,
             core.facts,
             core.metrics,
             names=[*names, *self._config.listen.names],
-            counts=GatewayCounts(limits.max_connections),
+            counts=GatewayCounts(min(limits.max_connections, allowed)),
             request_timeout=limits.hello_timeout_ms / 1000,
             clock=self._clock,
             logins=core.logins,

@@ -7,8 +7,8 @@ import secrets
 
 from flyq.broker.settings import BrokerSettings
 from flyq.host.clock import Clock
+from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
-from flyq.host.process import open_files
 from flyq.model.errors import StorageFull
 from flyq.storage.data_folder import read_folder_meta
 from flyq.storage.disk_room import DiskRoom
@@ -35,8 +35,8 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
     if not cluster_id:
         meta = read_folder_meta(fs, settings.data_dir)
         cluster_id = meta.cluster_id if meta is not None else secrets.token_hex(8)
-    # partitions written in turns would each be opened for every batch; the rest is for readers and clients
-    cache = FileCache(settings.open_segment_files, appending=open_files()[1] // 4)
+    budget = descriptor_budget(settings.open_segment_files)
+    cache = FileCache(budget.reading, appending=budget.appending)
     logs = LogManager(fs, settings.data_dir, cluster_id, clock, cache, broker_id=settings.broker_id)
     logs.lock()
     return cluster_id, logs

@@ -25,6 +25,7 @@ from flyq.gateway.unread import affordable
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
 from flyq.gateway.who import Who
 from flyq.host.clock import Clock, SystemClock
+from flyq.host.descriptors import descriptor_budget
 from flyq.model.errors import (
     AuthenticationFailed,
     BrokerUnreachable,
@@ -110,7 +111,13 @@ class Gateway:
                 self.port = door.port
                 return
             addresses = await listen_addresses(host)
-            self._server = await loop.create_server(connection, addresses, port, backlog=BACKLOG, reuse_address=True)
+            # asyncio accepts `backlog` connections at once, before any can be refused. Keep that number small, and
+            # lengthen only the kernel's queue.
+            batch = descriptor_budget().accept_batch
+            self._server = await loop.create_server(connection, addresses, port, backlog=batch, reuse_address=True)
+            for listening in self._server.sockets:
+                with listening.dup() as duplicate:
+                    duplicate.listen(BACKLOG)
         except OSError as error:
             await self._runner.cleanup()
             self._runner = None

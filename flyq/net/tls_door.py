@@ -15,7 +15,8 @@ from collections.abc import Callable, Sequence
 from ssl import SSLContext
 from typing import NamedTuple
 
-from flyq.model.limits import HANDSHAKE_SHARE, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB, MAX_HANDSHAKES
+from flyq.host.descriptors import descriptor_budget
+from flyq.model.limits import HANDSHAKE_SHARE, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB
 from flyq.net.listen import listen_addresses
 
 _log = logging.getLogger("flyq.net")
@@ -67,6 +68,7 @@ class TlsDoor:
         self._connected = connected
         self.port = int(listening[0].getsockname()[1])
         self._shaking: dict[asyncio.Task[None], None] = {}
+        self._max_handshakes = descriptor_budget().handshakes
         self._line = asyncio.Lock()
         """Whose turn it is to shake hands."""
         self._in_line = 0
@@ -96,7 +98,7 @@ class TlsDoor:
                 await asyncio.sleep(pace.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
 
     def _begin(self, accepted: socket.socket) -> None:
-        if len(self._shaking) >= MAX_HANDSHAKES:
+        if len(self._shaking) >= self._max_handshakes:
             oldest = next(iter(self._shaking))
             del self._shaking[oldest]
             oldest.cancel()

@@ -1,0 +1,39 @@
+"""Divide the process's limit on open files so that connections cannot take the descriptors that storage needs."""
+
+from __future__ import annotations
+
+import sys
+from typing import NamedTuple
+
+from flyq.host.process import open_files
+from flyq.model.limits import MAX_HANDSHAKES, MAX_OPEN_SEGMENT_FILES
+
+_MAX_RESERVE = 1024
+
+
+class DescriptorBudget(NamedTuple):
+    """The maximum number of descriptors for each use."""
+
+    reading: int
+    appending: int
+    connections: int
+    handshakes: int
+    accept_batch: int
+    """Connections accepted per event loop iteration. Refusing one takes about four iterations."""
+
+
+def descriptor_budget(open_segment_files: int = MAX_OPEN_SEGMENT_FILES) -> DescriptorBudget:
+    """Return the budget under the current limit, given the `storage.open_segment_files` setting."""
+    limit = open_files()[1]
+    if limit < 0:
+        limit = sys.maxsize
+    reading, appending = min(open_segment_files, limit // 8), limit // 4
+    # For Raft, peers, temporary files, and connections that are not counted yet.
+    reserve = min(limit // 4, _MAX_RESERVE)
+    return DescriptorBudget(
+        reading=reading,
+        appending=appending,
+        connections=limit - reading - appending - reserve,
+        handshakes=min(MAX_HANDSHAKES, reserve // 4),
+        accept_batch=max(1, reserve // 16),
+    )
