@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
+
 from flyq.model.errors import BrokerUnreachable
 from flyq.protocol import apis
 from flyq.protocol import messages as m
 from flyq.protocol import offset_messages as o
 from flyq.protocol.history_messages import DescribeHistoryResponse, GroupTrend
 from flyq.protocol.request import Reply, Request
+from flyq.records.builder import hole_batch
 
 
 async def test_a_partition_without_a_leader_is_not_one_without_lag(door: Any) -> None:
@@ -41,3 +44,21 @@ async def test_a_partition_without_a_leader_is_not_one_without_lag(door: Any) ->
     assert await groups() == [(None, None, []), (0, 0.0, [])]
     told[1] = [GroupTrend(b"g", 3, 37, 9_000, trend=[17, 27, 37])]
     assert await groups() == [(37, 9.0, [17, 27, 37]), (0, 0.0, [])]
+
+
+@pytest.mark.parametrize(("end", "lag"), [(10, 0), (12, 7)])
+async def test_lag_is_zero_only_if_the_whole_tail_is_compacted(door: Any, end: int, lag: int) -> None:
+    def answer(request: Request) -> Reply:
+        if request.api is apis.DESCRIBE_GROUPS:
+            offsets = [o.CommittedPartition(topic_id=1, offset=5)]
+            return Reply(o.DescribeGroupsResponse([o.GroupInfo(group=b"g", offsets=offsets)]))
+        if request.api is apis.METADATA:
+            return Reply(m.MetadataResponse("c", 1, 1, [], []))
+        assert request.api is apis.FETCH
+        data = hole_batch(5, 9, 0) if request.message.partitions[0].offset == 5 else b""
+        result = m.FetchResult(topic_id=1, partition=0, size=len(data), high_watermark=end)
+        return Reply(m.FetchResponse([result]), [data])
+
+    door.answer = answer
+    status, body = await door.get("/v1/groups/g")
+    assert (status, json.loads(body)["lag"]) == (200, lag)
