@@ -2,10 +2,10 @@
 #   make demo             the standard library through three brokers that are killed, and back, compared file by file
 #   make test             all tests                      ARGS="-k words" to choose
 #   make lint             ruff, format, mypy --strict, layers
-#   make sim              logs, consensus, replication and groups on simulated disks and networks   SEEDS=200 FIRST=0 STEPS=1500
+#   make sim              logs, consensus, replication and groups on simulated disks and networks   SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      rules switched off one by one; each must be noticed
 #   make planted          the broker broken on purpose, in copies; simulations must find each   MINUTES=10 SEED=
-#   make fuzz             parsers against damaged input, led by what it reaches   SECONDS=60, or INPUTS=10000000 of each
+#   make fuzz             coverage-guided fuzzing of the parsers with Atheris   SECONDS=60, or INPUTS=10000000 of each
 #   make chaos            three real brokers under load and seeded faults, all history judged   MINUTES=10 SEED=
 #   make powercut         the whole cluster loses its power, again and again   CUTS=50
 #   make corrupt          damaged files on one broker of three, again and again   ROUNDS=50
@@ -20,7 +20,6 @@ VENV := .venv
 PY := $(VENV)/bin/python
 ARGS ?=
 SEEDS ?= 200
-FIRST ?= 0
 STEPS ?= 1500
 SECONDS ?= 60
 INPUTS ?=
@@ -29,6 +28,8 @@ BASE ?=
 HEAD ?=
 MINUTES ?= 10
 SEED ?=
+RANDOM_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
+FIRST ?= $(or $(SEED),$(RANDOM_SEED))
 CUTS ?= 50
 ROUNDS ?= 50
 
@@ -49,6 +50,7 @@ lint: $(VENV)/.installed-test
 	$(PY) -m pytest tests/house/test_lint.py tests/house/test_layers.py $(ARGS)
 
 sim: $(VENV)/.installed-test
+	@echo "SEED=$(FIRST)"
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what log $(ARGS)
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what manager $(ARGS)
 	$(PY) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
@@ -56,15 +58,16 @@ sim: $(VENV)/.installed-test
 	$(PY) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 
 sim-mutants: $(VENV)/.installed-test
-	$(PY) -m tests.sim.raft.mutants $(ARGS)
-	$(PY) -m tests.sim.replication.mutants $(ARGS)
-	$(PY) -m tests.sim.groups.mutants $(ARGS)
+	@echo "SEED=$(FIRST)"
+	$(PY) -m tests.sim.raft.mutants --first $(FIRST) $(ARGS)
+	$(PY) -m tests.sim.replication.mutants --first $(FIRST) $(ARGS)
+	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 
 planted: $(VENV)/.installed-test
 	$(PY) -m tests.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)
 
-fuzz: $(VENV)/.installed-test
-	$(PY) -m tests.fuzz.run $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(ARGS)
+fuzz: $(VENV)/.installed-fuzz
+	$(PY) -m tests.fuzz.run $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 chaos: $(VENV)/.installed-test
 	$(PY) -m tests.chaos chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)
@@ -104,6 +107,10 @@ $(VENV)/.installed-demo: pyproject.toml | $(VENV)/bin/python
 $(VENV)/.installed-test: pyproject.toml | $(VENV)/bin/python
 	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fast,dev]'
 	@touch $@ $(VENV)/.installed-demo
+
+$(VENV)/.installed-fuzz: $(VENV)/.installed-test
+	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fuzz]'
+	@touch $@
 
 clean:
 	rm -rf $(VENV) dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache tests/fuzz/corpus

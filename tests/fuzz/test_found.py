@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from flyq.secondary.file_format import ROW
-from tests.fuzz import fuzzer
-from tests.fuzz.fuzzer import feed, hangs_found
+from tests.fuzz.checks import feed, hangs_found
 from tests.fuzz.target import CBOR
 from tests.fuzz.targets import TARGETS
 
@@ -71,9 +72,11 @@ def test_a_login_that_cannot_be_unpacked_is_refused() -> None:
 
 
 def test_a_login_cannot_choose_a_charset_that_takes_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody else is served meanwhile."""
-    monkeypatch.setattr(fuzzer, "HANG_SECONDS", 0.1)
+    """Punycode takes quadratic time to decode, and would block the event loop."""
+    decoder = Mock(return_value="")
+    monkeypatch.setattr("encodings.punycode.punycode_decode", decoder)
     assert _login(b"a" * 60_000, "punycode") is None
+    decoder.assert_not_called()
 
 
 def test_a_cookie_that_is_no_text_is_none() -> None:

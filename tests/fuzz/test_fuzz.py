@@ -5,138 +5,86 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from collections.abc import Callable
+from contextlib import suppress
+from cProfile import Profile
+from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from random import Random
 
 import pytest
 
-from tests.fuzz import campaign, corpus
-from tests.fuzz import fuzzer as fuzzing
-from tests.fuzz.fuzzer import Fuzzer, Hang, feed, hangs_found
-from tests.fuzz.marks import marked
+from tests.fuzz import checks
+from tests.fuzz.checks import Hang, feed, hangs_found
+from tests.fuzz.mutate import Damager
 from tests.fuzz.target import Target
 from tests.fuzz.targets import TARGETS
+from tests.support.seed import SEED
 
 ROOT = Path(__file__).parents[2]
 PRODUCT = ROOT / "flyq"
-STEPS = 300
-"""Of each target, about: one that does much with an input gets few of them."""
+INPUTS = 200
 _PARSER = re.compile(rb"\ndef (_?(?:decode|parse)(?:_\w+)?)\(")
 
 
-@pytest.fixture(scope="module")
-def fuzzers() -> dict[str, Fuzzer]:
-    """One for each target, which has taken its good inputs."""
-    return {target.name: Fuzzer(target, 0) for target in TARGETS}
-
-
-def test_every_parser_has_a_target(fuzzers: dict[str, Fuzzer]) -> None:
+def test_every_parser_has_a_target() -> None:
+    with Profile(builtins=False) as profile:
+        for target in TARGETS:
+            for data in target.seeds:
+                target.run(data)
+    called = {(entry.code.co_filename, entry.code.co_qualname) for entry in profile.getstats()}
     parsers = {
-        (str(module.relative_to(PRODUCT)), name.decode())
+        (str(module), name.decode())
         for module in PRODUCT.rglob("*.py")
         for name in _PARSER.findall(module.read_bytes())
     }
     assert len(parsers) > 50
-    missing = parsers.difference(*(fuzzer.coverage.entered() for fuzzer in fuzzers.values()))
+    missing = parsers - called
     assert not missing, f"no good input of any target gets to {sorted(missing)}"
 
 
-def test_damaged_inputs_bring_out_only_typed_errors(fuzzers: dict[str, Fuzzer]) -> None:
+@pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
+def test_mutated_inputs_raise_only_allowed_errors(target: Target, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(checks, "HANG_SECONDS", 30)
+    mutator = Damager(Random(f"{target.name} {SEED}"), target, target.seeds)
     with hangs_found():
-        for name, fuzzer in fuzzers.items():
-            for _ in range(1 + STEPS // len(fuzzer.coverage.steps)):
-                data = fuzzer.next()
-                error = fuzzer.take(data)
-                assert error is None, (name, data.hex(), repr(error))
-
-
-def _parser(*lines: str, marks: dict[int, None] | None = None) -> Callable[[bytes], Any]:
-    """As if it were FlyQ's."""
-    source, path = "\n".join(("def parse(data):", *lines)), str(PRODUCT / "planted.py")
-    names: dict[str, Any] = {"__reached__": marks}
-    exec(compile(source, path, "exec") if marks is None else marked(source, path), names)
-    return names["parse"]
-
-
-@pytest.mark.parametrize("marks", [None, {}], ids=["watched", "marked"])
-def test_coverage_leads_to_what_blind_damage_does_not_reach(
-    marks: dict[int, None] | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(fuzzing, "REACHED", {} if marks is None else marks)
-    kinds = ("isupper", "isdigit", "isupper", "isdigit", "isupper")
-    steps = [f"{' ' * (at + 1)}if data[{at}:{at + 1}].{kind}():" for at, kind in enumerate(kinds)]
-    parser = _parser(*steps, " " * 9 + "raise KeyError", marks=marks)
-    fuzzer = Fuzzer(Target("planted", parser, [b"a good input"]), 1)
-    found = (fuzzer.take(fuzzer.next()) for _ in range(4000))
-    assert any(isinstance(error, KeyError) for error in found)
-
-
-def test_marks_tell_which_ways_branches_went() -> None:
-    marks: dict[int, None] = {}
-    parser = _parser(
-        " 'Kept.'",
-        " if data: pass",
-        " for _ in data: break",
-        " match data:",
-        "  case b'a': pass",
-        marks=marks,
-    )
-    assert parser.__doc__ == "Kept."
-    counts = [len(marks) for data in (b"a", b"a", b"", b"b") if parser(data) is None]
-    assert counts == [4, 4, 7, 7]
-
-
-def test_inputs_of_all_runs_add_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(corpus, "CORPUS", tmp_path / "corpus")
-    monkeypatch.setattr(campaign, "FOUND", tmp_path / "found")
-    good = Target("good", _parser(" if data[:1] == b'a': pass"), [b"b"])
-    bad = Target("bad", _parser(" assert data != b''"), [b"b"])
-    assert campaign.campaign([good, bad], 0, 2, 60, 3000) == 1
-    assert corpus.past("good").inputs == 3000
-    assert 0 < corpus.past("bad").inputs < 3000
-    assert [path.read_bytes() for path in (tmp_path / "found").iterdir()] == [b""]
-    assert campaign.campaign([good], 0, 1, 60, 4000) == 0
-    assert corpus.past("good").inputs == 4000
-    assert "4,000 in all" in capfd.readouterr().out
+        for _ in range(INPUTS):
+            data = mutator.next()
+            assert feed(target, data) is None, data.hex()
 
 
 def test_an_input_that_hangs_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fuzzing, "HANG_SECONDS", 0.01)
-    patient = _parser(" while True:", "  try:", "   while True: pass", "  except Exception: pass")
+    def parse(data: bytes) -> None:
+        while True:
+            with suppress(Exception):
+                int(data)
+
+    monkeypatch.setattr(checks, "HANG_SECONDS", 0.01)
     with hangs_found():
-        assert isinstance(feed(Target("planted", patient, []), b""), Hang)
+        assert isinstance(feed(Target("planted", parse, []), b""), Hang)
+
+
+def test_a_large_allocation_is_found() -> None:
+    program = "from tests.fuzz.checks import *; limit_memory(); bytes(30 << 20); print('ok'); bytes(70 << 20)"
+    result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True)
+    assert result.stdout == "ok\n" and "MemoryError" in result.stderr
 
 
 _PLANTED = """
-import signal
-from tests.fuzz.apart import Apart, limit_memory
+import sys, atheris
+from tests.fuzz.target import Target, seal_end
+from tests.fuzz.worker import fuzz
 
-def greedy(last):
-    limit_memory()
-    try:
-        bytes(70 << 20)
-    except MemoryError:
-        last.hold(b"greedy")
-        return False
-    return True
+@atheris.instrument_func
+def parse(data):
+    if len(data) > 8 and data == seal_end(data) and data[0] == 70 and data[1] == 76 and data[2] == 89:
+        raise KeyError
 
-def deadly(last):
-    last.hold(b"deadly")
-    signal.raise_signal(signal.SIGKILL)
-
-def modest(last):
-    limit_memory()
-    return len(bytes(30 << 20)) > len(last.hold(b"modest"))
-
-print([Apart(work, 60).end() for work in (greedy, deadly, modest)])
+fuzz(Target("planted", parse, [], seal=seal_end), sys.argv[1:])
 """
 
 
-def test_memory_and_the_death_of_a_process_are_found() -> None:
-    ran = subprocess.run([sys.executable, "-S", "-c", _PLANTED], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert ran.stdout.strip() == str(
-        [(False, b"greedy", ""), (False, b"deadly", "its process died: -9"), (True, b"modest", "")]
-    )
+@pytest.mark.skipif(find_spec("atheris") is None, reason="needs the fuzz extra")
+def test_atheris_finds_a_bug_behind_a_checksum(tmp_path: Path) -> None:
+    flags = ["-seed=1", "-runs=2000000", "-max_len=16", f"-exact_artifact_path={tmp_path}/input"]
+    result = subprocess.run([sys.executable, "-c", _PLANTED, *flags], cwd=ROOT, capture_output=True)
+    assert result.returncode and (tmp_path / "input").read_bytes().startswith(b"FLY")

@@ -1,0 +1,67 @@
+"""What no input may cause in a parser: an unexpected exception, a hang or a large allocation."""
+
+from __future__ import annotations
+
+import resource
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import FrameType
+
+from tests.fuzz.target import Target
+
+HANG_SECONDS = 1.0
+"""Processor time that one input may take, and at most a quarter more: a busy machine is no reason."""
+MEMORY = 64 << 20
+
+
+class Hang(KeyboardInterrupt):
+    """An input took too long. Of a kind that neither parsers nor event loops keep for themselves."""
+
+
+class _Turn:
+    """Odd while an input is being fed, and another number for each."""
+
+    number = 0
+
+
+@contextmanager
+def hangs_found() -> Iterator[None]:
+    """Around all feeding, in the main thread. One timer for all inputs: two system calls for each would cost as much as
+    some parsers."""
+    seen = ticks = 0
+
+    def tick(number: int, frame: FrameType | None) -> None:
+        nonlocal seen, ticks
+        ticks = ticks + 1 if seen == _Turn.number else 0
+        seen = _Turn.number
+        if ticks >= 4 and seen % 2:
+            raise Hang(f"still busy after {HANG_SECONDS:g} s")
+
+    before = signal.signal(signal.SIGPROF, tick)
+    signal.setitimer(signal.ITIMER_PROF, HANG_SECONDS / 4, HANG_SECONDS / 4)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        signal.signal(signal.SIGPROF, before)
+
+
+def feed(target: Target, data: bytes) -> BaseException | None:
+    """Run one input and return the exception it raised, unless the target allows it."""
+    _Turn.number += 1
+    try:
+        target.run(data)
+    except (Exception, Hang) as error:
+        return None if isinstance(error, target.allowed) else error
+    finally:
+        _Turn.number += 1
+    return None
+
+
+def limit_memory() -> None:
+    """Limit this process's address space to its current size plus `MEMORY` bytes."""
+    with open("/proc/self/statm") as numbers:
+        pages = int(numbers.read().split()[0])
+    hard = resource.getrlimit(resource.RLIMIT_AS)[1]
+    resource.setrlimit(resource.RLIMIT_AS, (pages * resource.getpagesize() + MEMORY, hard))
