@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench import compare, targets
-from bench.flyq_server import SharedServer
 from bench.machine import describe_machine, describe_versions
 from bench.options import Options
 from bench.pages import write_pages
+from bench.pool import BrokerPool
 from bench.rows import (
     CLUSTER_WORKLOADS,
     ON_KEPT_BROKERS,
@@ -35,7 +35,6 @@ from bench.rows import (
 )
 from bench.runner import LEFT_OUT, Progress, run_workload
 from bench.systems import versions_of
-from bench.systems.system import KeptSystems
 from bench.table import HEAD, NUMBERS, cells, text_table
 from bench.workloads import PROVIDERS
 from flyq.cli.runtime import loop_factory
@@ -132,7 +131,7 @@ async def measure(
     without. A quick run has one broker for as many workloads as can share it."""
     rows: list[Row] = []
     failed: list[str] = []
-    async with SharedServer(options) as shared, aclosing(KeptSystems()) as kept:
+    async with aclosing(BrokerPool()) as shared, aclosing(BrokerPool()) as kept:
         for at, (workload, nodes, tls) in enumerate(plan):
             if workload not in ON_KEPT_BROKERS or (at and nodes != plan[at - 1].nodes):
                 await kept.aclose()

@@ -70,6 +70,8 @@ def compare_workload(sides: tuple[Side, Side], turns: int, workload: str) -> lis
         progress(f"{workload}, turn {turn + 1}/{turns}")
         first, second = sides if turn % 2 == 0 else sides[::-1]
         rows, others = run_workload(first, workload), run_workload(second, workload)
+        if [row.key for row in rows] != [row.key for row in others]:
+            raise CannotCompare(f"{workload} is left out: the two versions report different measurements")
         base, head = (rows, others) if turn % 2 == 0 else (others, rows)
         found.append([Turn(a.median, b.median, b.median / a.median) for a, b in zip(base, head, strict=True)])
     return [
@@ -115,6 +117,9 @@ def compare(given: argparse.Namespace) -> int:
             except CannotCompare as error:
                 left_out.append(str(error))
     print(f"base: {sides[0].name}, head: {sides[1].name}, turns: {given.runs}")
+    for side in sides:
+        if side.note:
+            print(side.note)
     print(text_table(HEAD, lines, NUMBERS) if lines else "there is nothing to compare")
     if given.runs < FEWEST:
         left_out.append(f"fewer than {FEWEST} turns tell no difference from noise")

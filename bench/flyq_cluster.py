@@ -151,7 +151,7 @@ async def made(options: Options) -> AsyncIterator[FlyqCluster]:
 async def running_system(options: Options) -> AsyncIterator[FlyqServer | FlyqCluster]:
     """What `options` ask for: `flyq dev` or a cluster, on empty folders; or the broker that a quick run shares."""
     if options.shared is not None:
-        yield await options.shared.server()
+        yield await options.shared.get("flyq", lambda: running(options))
         return
     async with running(options) if options.nodes == 1 else running_cluster(options) as system:
         yield system

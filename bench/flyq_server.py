@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from bench.options import Options
@@ -86,25 +86,3 @@ async def running(options: Options, port: int = 0) -> AsyncIterator[FlyqServer]:
             await server.kill()
             raise
         await server.stop()
-
-
-class SharedServer:
-    """One broker for those workloads of a quick run that elsewhere have an empty one each: starting them took longer
-    than the workloads. It starts when the first asks. An async context manager."""
-
-    def __init__(self, options: Options) -> None:
-        self._options = options
-        self._stack = AsyncExitStack()
-        self._server: FlyqServer | None = None
-
-    async def __aenter__(self) -> SharedServer:
-        return self
-
-    async def __aexit__(self, *error: object) -> None:
-        await self._stack.aclose()
-
-    async def server(self) -> FlyqServer:
-        """It runs. Raises `RuntimeError` when it does not start."""
-        if self._server is None:
-            self._server = await self._stack.enter_async_context(running(self._options))
-        return self._server

@@ -5,11 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from bench.flyq_server import SharedServer
-    from bench.systems.system import KeptSystems
+from bench.pool import BrokerPool
 
 GIB = 1 << 30
 
@@ -32,8 +30,8 @@ class Options(NamedTuple):
     quick: bool = False
     nodes: int = 1
     peer_tls: bool = False
-    shared: SharedServer | None = None
-    kept: KeptSystems | None = None
+    shared: BrokerPool | None = None
+    kept: BrokerPool | None = None
 
     def client(self, name: str) -> str:
         """How a row calls a client of the brokers that are measured."""

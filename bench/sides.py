@@ -1,8 +1,7 @@
 """Source trees of two versions in a temporary folder, and processes that measure them.
 
-A tree has the product of its version and the benchmarks of the working tree: both are measured alike. Commits are
-unpacked from an archive instead of checked out as worktrees, so that the repository knows nothing of them, whatever
-happens.
+A tree has its version's `flyq/` and the working tree's `bench/`, or its own `bench/` if that cannot be imported there.
+Commits are unpacked from an archive, so an interrupted run leaves no worktree behind in the repository.
 """
 
 from __future__ import annotations
@@ -23,6 +22,11 @@ from typing import NamedTuple
 ROOT = Path(__file__).parents[1]
 _PATIENCE_SECONDS = 30.0
 """A benchmark that is to end stops its brokers first."""
+_IMPORT_BENCHMARKS = """
+import importlib, pkgutil, bench.__main__, bench.micro
+for module in pkgutil.iter_modules(bench.micro.__path__, "bench.micro."):
+    importlib.import_module(module.name)
+"""
 
 
 class CannotCompare(Exception):
@@ -34,6 +38,8 @@ class Side(NamedTuple):
 
     name: str
     folder: Path
+    note: str = ""
+    """Why this side uses its own commit's benchmarks, if it does."""
 
     @contextmanager
     def running(self, *arguments: str, sockets: Sequence[int] = ()) -> Iterator[subprocess.Popen[bytes]]:
@@ -83,11 +89,24 @@ def make_side(folder: Path, commit: str | None) -> Side:
         shutil.copytree(ROOT / "flyq", folder / "flyq", ignore=shutil.ignore_patterns("__pycache__"))
     else:
         name = _git("rev-parse", "--verify", "--short=12", f"{commit}^{{commit}}").decode().strip()
-        with tarfile.open(fileobj=io.BytesIO(_git("archive", "--format=tar", name, "flyq"))) as archive:
-            archive.extractall(folder, filter="data")
+        _extract(name, folder, "flyq")
     shutil.copytree(ROOT / "bench", folder / "bench", ignore=shutil.ignore_patterns("__pycache__", "results"))
     shutil.copy(ROOT / "pyproject.toml", folder)
-    return Side(name, folder)
+    side = Side(name, folder)
+    if commit is None:
+        return side
+    with side.running("-c", _IMPORT_BENCHMARKS) as process:
+        if process.wait() == 0:
+            return side
+    reason = side.printed().rpartition("\n")[2]
+    shutil.rmtree(folder / "bench")
+    _extract(name, folder, "bench", "pyproject.toml")
+    return side._replace(note=f"{name} uses its own bench/, because the working tree's fails to import there: {reason}")
+
+
+def _extract(commit: str, folder: Path, *paths: str) -> None:
+    with tarfile.open(fileobj=io.BytesIO(_git("archive", "--format=tar", commit, *paths))) as archive:
+        archive.extractall(folder, filter="data")
 
 
 def _git(*arguments: str) -> bytes:

@@ -13,7 +13,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
@@ -273,22 +273,8 @@ async def running(kind: type[System], options: Options, durability: str = "") ->
         yield system
 
 
-class KeptSystems:
-    """Brokers that run on from one workload to the next: three of Kafka take 20 s to start, and longer to get warm."""
-
-    def __init__(self) -> None:
-        self._stack = AsyncExitStack()
-        self._running: dict[tuple[str, int, str], System] = {}
-
-    async def get(self, kind: type[System], options: Options, durability: str) -> System:
-        """Brokers that offer this durability, started if need be. Raises `Unavailable`."""
-        own = durability if kind.apart else ""
-        key = kind.name, options.nodes, own
-        if key not in self._running:
-            self._running[key] = await self._stack.enter_async_context(running(kind, options, own))
-        return self._running[key]
-
-    async def aclose(self) -> None:
-        """End all; the next `get` starts new ones."""
-        self._running.clear()
-        await self._stack.aclose()
+async def pooled(kind: type[System], options: Options, durability: str) -> System:
+    """Return brokers from `options.kept` that offer this durability. Raises `Unavailable`."""
+    assert options.kept is not None
+    own = durability if kind.apart else ""
+    return await options.kept.get((kind.name, options.nodes, own), lambda: running(kind, options, own))

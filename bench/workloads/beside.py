@@ -17,7 +17,7 @@ from bench.rows import Figure, Key
 from bench.runner import Case, Provider, Unavailable
 from bench.stats import throughput
 from bench.systems import OTHERS
-from bench.systems.system import Client, System, Topic, prepared, running
+from bench.systems.system import Client, System, Topic, pooled, prepared, running
 from bench.workloads.consume import RECORDS
 from bench.workloads.paced import paced
 from bench.workloads.produce import CPU_RECORDS
@@ -87,8 +87,7 @@ async def produce_cases(kind: type[System], options: Options, shape: Shape) -> A
 
 async def brokers(kind: type[System], options: Options) -> dict[str, System]:
     """By durability: the same for all, or one for each where it is a setting of the whole broker."""
-    assert options.kept is not None
-    return {each: await options.kept.get(kind, options, each) for each in kind.settings}
+    return {each: await pooled(kind, options, each) for each in kind.settings}
 
 
 @asynccontextmanager
