@@ -2,27 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
-import secrets
 from pathlib import Path
 
 import pytest
 
 from tests.chaos.campaign import ACKNOWLEDGED_A_MINUTE, ALL, ALWAYS, Plan, campaign
+from tests.chaos.field import Field
 from tests.chaos.ground import why_unprivileged
+from tests.chaos.nemesis import Step
+from tests.chaos.workload import Workload
+from tests.support.seed import SEED
 
-SECONDS = float(os.environ.get("FLYQ_CHAOS_SECONDS", "180"))
-FAULTS_A_MINUTE = 8
+STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
 KINDS = 14
+ACKNOWLEDGED_PER_STEP = ACKNOWLEDGED_A_MINUTE // 12
 
 
-@pytest.mark.skipif(not SECONDS, reason="FLYQ_CHAOS_SECONDS=0")
+async def wait_for_progress(field: Field, work: Workload, step: Step) -> None:
+    async with asyncio.timeout(300):
+        while work.acknowledged < ACKNOWLEDGED_PER_STEP * step.number:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+
+@pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_what_was_acknowledged_survives_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    seed = secrets.randbits(31)
-    plan = Plan(seed, sorted(ALL if privileged else ALWAYS), SECONDS)
+    plan = Plan(SEED, sorted(ALL if privileged else ALWAYS), steps=STEPS, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
-    assert not outcome.violations, f"make chaos MINUTES={SECONDS / 60:g} SEED={seed}: {outcome.violations}"
-    assert outcome.faults.total() >= FAULTS_A_MINUTE * SECONDS / 60
-    assert len(outcome.faults) >= min(KINDS, FAULTS_A_MINUTE * SECONDS / 60)
-    assert outcome.acknowledged >= ACKNOWLEDGED_A_MINUTE * SECONDS / 60
+    assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
+    effective = STEPS * 2 // 3  # Some faults find nothing to act on.
+    assert outcome.faults.total() >= effective
+    assert len(outcome.faults) >= min(KINDS, effective)
+    assert outcome.acknowledged >= ACKNOWLEDGED_PER_STEP * STEPS

@@ -34,11 +34,11 @@ class NotFound(Exception):
     """No violation in time, or one that the breakage has not made."""
 
 
-def hunt(breakage: Breakage, copy: Path, first: int, seconds: float) -> Found:
+def hunt(breakage: Breakage, copy: Path, first: int, seconds: float, seeds: int = ENDLESS) -> Found:
     """Run seeds from `first` on. `copy` is a folder to be made. Raises `NotFound`, `PatchOutdated`."""
     copied(broken(breakage), copy)
     began = time.monotonic()
-    ended = simulate(copy, breakage.found_by, first, ENDLESS, seconds)
+    ended = simulate(copy, breakage.found_by, first, seeds, seconds)
     took = time.monotonic() - began
     if ended is None:
         raise NotFound(f"no violation in {took:.0f} s")

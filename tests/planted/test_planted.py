@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import re
-import secrets
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from tests.planted import hunt
 from tests.planted.__main__ import DOCUMENT
 from tests.planted.patches import PatchOutdated, breakages, broken, parse
+from tests.support.seed import FIRST, SEED
 
 ALL = {breakage.name: breakage for breakage in breakages()}
 
@@ -30,7 +31,7 @@ QUICK = [
     "swap-before-fsync",
     "vote-twice",
 ]
-"""Found within a few seeds; two of them at each run, other ones each time."""
+"""Found within a few seeds; the test seed selects two."""
 
 
 def test_every_breakage_fits_and_can_run(tmp_path: Path) -> None:
@@ -61,9 +62,9 @@ def test_a_place_that_has_changed_is_refused() -> None:
         broken(parse("gone", head + diff.format("")))  # an empty line is anywhere
 
 
-@pytest.mark.parametrize("name", secrets.SystemRandom().sample(QUICK, 2))
+@pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_breakage_is_found(name: str, tmp_path: Path) -> None:
-    assert hunt.hunt(ALL[name], tmp_path, first=secrets.randbelow(10**9), seconds=60).violation
+    assert hunt.hunt(ALL[name], tmp_path, first=FIRST, seconds=3600, seeds=500).violation
 
 
 @pytest.mark.parametrize(

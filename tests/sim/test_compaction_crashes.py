@@ -1,7 +1,7 @@
 """A compacted log survives crashes: a slice of the seeds of `run_storage --what compaction`, seeds that once found
 something, and rules switched off.
 
-`FLYQ_SIM_SEEDS`, `FLYQ_SIM_FIRST` and `FLYQ_SIM_STEPS` widen the slice.
+`FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` widen the slice.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from flyq.storage.segment import Segment
 from flyq.storage.thinner import Thinner
 from tests.sim.compaction_sim import CompactionSim
 from tests.sim.run_storage import STEPS, run_seed
+from tests.support.seed import SEED
 
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "40"))
-FIRST = int(os.environ.get("FLYQ_SIM_FIRST", "0"))
+FIRST = SEED * SEEDS
 RUN_STEPS = int(os.environ.get("FLYQ_SIM_STEPS", str(STEPS)))
 PIECES = 2
 

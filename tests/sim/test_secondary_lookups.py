@@ -1,6 +1,6 @@
 """Look-ups give what a full scan gives, whatever happens to the log, the disk and the index: a slice of seeds.
 
-`FLYQ_SIM_SEEDS`, `FLYQ_SIM_FIRST` and `FLYQ_SIM_STEPS` widen the slice.
+`FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` widen the slice.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ import pytest
 
 from flyq.secondary import field_index, memory_part, partition_index
 from tests.sim.secondary_sim import SecondarySim
+from tests.support.seed import SEED
 
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "24"))
-FIRST = int(os.environ.get("FLYQ_SIM_FIRST", "0"))
+FIRST = SEED * SEEDS
 STEPS = int(os.environ.get("FLYQ_SIM_STEPS", "120"))
 
 

@@ -1,6 +1,6 @@
 """The log survives crashes: a slice of the seeds of `run_storage`, and seeds that once found something.
 
-`FLYQ_SIM_SEEDS`, `FLYQ_SIM_FIRST` and `FLYQ_SIM_STEPS` widen the slice (`make sim SEEDS=... STEPS=...`).
+`FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` widen the slice (`make sim SEEDS=... STEPS=...`).
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ import pytest
 
 from tests.sim.run_storage import STEPS, run_seed
 from tests.sim.storage_sim import StorageSim
+from tests.support.seed import SEED
 
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "300"))
-FIRST = int(os.environ.get("FLYQ_SIM_FIRST", "0"))
+FIRST = SEED * SEEDS
 RUN_STEPS = int(os.environ.get("FLYQ_SIM_STEPS", str(STEPS)))
 PIECES = 6
 

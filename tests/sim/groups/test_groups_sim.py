@@ -1,19 +1,18 @@
-"""A slice of the simulation of consumer groups; `run.py` runs any amount of it. New seeds each time, printed on
-failure with the command that replays them."""
+"""Fixed seeds and mutants of the consumer group simulation."""
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Sequence
 from functools import partial
+from random import Random
 
 import pytest
 
+from tests.sim.background import seed_calls
 from tests.sim.groups.mutants import MUTANTS, hunt
 from tests.sim.groups.run import run_seed
-from tests.sim.new_seeds import Told, faults, new_seeds, summary
+from tests.support.seed import FIRST, SEED
 
-SECONDS = 10.0
 QUICK = [
     "o1_anybody_commits",
     "o1_previous_is_not_compared",
@@ -25,10 +24,9 @@ QUICK = [
 """Rules whose absence shows within a few seeds; all are hunted by `mutants.py`."""
 
 
-@pytest.mark.ahead(*new_seeds(partial(run_seed, steps=2000), SECONDS))
-def test_new_seeds(ahead: Sequence[Told]) -> None:
-    print(summary("groups", ahead))
-    assert not faults(ahead), faults(ahead)
+@pytest.mark.ahead(*seed_calls(partial(run_seed, steps=2000), 30))
+def test_no_invariant_is_violated(ahead: Sequence[str]) -> None:
+    assert not any(ahead), "\n".join(ahead)
 
 
 def test_found() -> None:
@@ -43,9 +41,9 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert one.digest != run_seed(4712, 800).digest
 
 
-@pytest.mark.parametrize("name", [QUICK[secrets.randbelow(len(QUICK))] for _ in range(2)])
+@pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_rule_switched_off_is_noticed(name: str) -> None:
-    assert hunt(name, secrets.randbelow(10**9), 40, 2000) is not None, f"{name} is not noticed in 40 seeds"
+    assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not noticed in 40 seeds"
 
 
 def test_every_rule_says_what_it_is() -> None:

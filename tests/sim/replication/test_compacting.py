@@ -1,18 +1,16 @@
-"""Compacted topics in the simulation of replication: a few new seeds, and rules whose absence shows at once."""
+"""Compacted topics in the simulation of replication: a few seeds, and rules whose absence shows at once."""
 
 from __future__ import annotations
-
-import secrets
 
 import pytest
 
 from flyq.storage import log_compact
 from tests.sim.replication.run import run_seed
+from tests.support.seed import FIRST
 
 
-def test_new_seeds() -> None:
-    first = secrets.randbelow(10**9)
-    for seed in range(first, first + 4):
+def test_no_invariant_is_violated() -> None:
+    for seed in range(FIRST, FIRST + 4):
         assert run_seed(seed, compact=True).steps > 0
 
 
