@@ -3,42 +3,91 @@
 from __future__ import annotations
 
 import argparse
+import io
+import logging
 import math
 import os
 import secrets
-import subprocess
 import sys
 import traceback
-from concurrent.futures import ThreadPoolExecutor
-from importlib.util import find_spec
+from contextlib import nullcontext, redirect_stderr
+from itertools import count
+from multiprocessing import get_context
+from multiprocessing.connection import wait
 from pathlib import Path
+from random import Random
 
-from tests.fuzz.checks import feed, hangs_found, limit_memory
-from tests.fuzz.mutate import MOST
-from tests.fuzz.target import Target
-from tests.fuzz.targets import TARGETS
+try:
+    import atheris
+except ImportError:
+    atheris = None
+
+# Instrumenting takes seconds, so it is done once, before forking.
+with atheris.instrument_imports(include=["flyq"]) if atheris else nullcontext(), redirect_stderr(io.StringIO()):
+    from tests.fuzz.checks import feed, hangs_found, limit_memory
+    from tests.fuzz.mutate import MOST, Damager
+    from tests.fuzz.target import Target
+    from tests.fuzz.targets import TARGETS
 
 HERE = Path(__file__).parent
+FOUND = HERE / "found"
 BY_NAME = {target.name: target for target in TARGETS}
 
 
-def fuzz(target: Target, flags: list[str], directory: Path = HERE) -> bool:
-    """Fuzz a target with these libFuzzer flags, print the result and return whether it passed."""
-    corpus, found = directory / "corpus" / target.name, directory / "found"
+def fuzz(target: Target, arguments: list[str]) -> None:
+    """Run libFuzzer, which ends the process."""
+    inputs = count()
+
+    def mutate(data: bytes, max_size: int, seed: int) -> bytes:
+        random = Random(seed)
+        if target.tree is not None and random.random() < 0.5:
+            return Damager(random, target, [data]).next()[:max_size]
+        data = atheris.Mutate(data, max_size)
+        return target.seal(data)[:max_size] if target.seal is not None and random.random() < 0.9 else data
+
+    def run(data: bytes) -> None:
+        if next(inputs) % 1000 == 0:  # The limit is for single inputs, not for caches and the corpus.
+            limit_memory()
+        if (error := feed(target, data)) is not None:
+            raise AssertionError(f"{target.name} raised {error!r}") from error
+
+    logging.disable()
+    atheris.Setup([sys.argv[0], *arguments], run, custom_mutator=mutate)
+    with hangs_found():
+        atheris.Fuzz()
+
+
+def _child(target: Target, flags: list[str]) -> None:
+    corpus = HERE / "corpus" / target.name
     corpus.mkdir(parents=True, exist_ok=True)
-    found.mkdir(exist_ok=True)
     for number, data in enumerate(target.seeds):
         (corpus / f"seed-{number}").write_bytes(data)
-    command = [sys.executable, "-m", "tests.fuzz.worker", target.name, str(corpus), *flags]
+    with (FOUND / f"{target.name}.log").open("wb") as log:
+        os.dup2(log.fileno(), 1)
+        os.dup2(log.fileno(), 2)
     # The timeout catches hangs in native code, where Python's signal handlers do not run.
-    command += [f"-artifact_prefix={found / target.name}.", f"-max_len={MOST}", "-timeout=60"]
-    result = subprocess.run(command, cwd=HERE.parents[1], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-    lines = result.stdout.decode(errors="replace").splitlines()
-    if result.returncode:
-        print(f"{target.name}: FAILED", *lines[-60:], "Replay: python -m tests.fuzz.run --replay FILE", sep="\n")
-    else:
-        print(f"{target.name}: {lines[-1]}", flush=True)
-    return result.returncode == 0
+    fuzz(target, [str(corpus), f"-artifact_prefix={FOUND / target.name}.", f"-max_len={MOST}", "-timeout=60", *flags])
+
+
+def campaign(targets: list[Target], flags: list[str], jobs: int) -> int:
+    """Fuzz `jobs` targets at a time with these libFuzzer flags. Returns how many failed."""
+    FOUND.mkdir(exist_ok=True)
+    waiting, running, failed = targets[::-1], {}, 0
+    while waiting or running:
+        while waiting and len(running) < jobs:
+            target = waiting.pop()
+            process = get_context("fork").Process(target=_child, args=(target, flags), name=target.name, daemon=True)
+            process.start()
+            running[process.sentinel] = process
+        process = running.pop(wait(running)[0])
+        process.join()
+        lines = (FOUND / f"{process.name}.log").read_text(errors="replace").splitlines()
+        if process.exitcode:
+            failed += 1
+            print(f"{process.name}: FAILED", *lines[-60:], "Replay: python -m tests.fuzz.run --replay FILE", sep="\n")
+        else:
+            print(f"{process.name}: {lines[-1]}", flush=True)
+    return failed
 
 
 def replay(path: Path) -> int:
@@ -64,7 +113,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.replay is not None:
         return replay(options.replay)
-    if find_spec("atheris") is None:
+    if atheris is None:
         parser.error("Atheris is not installed; run: pip install -e '.[fuzz]'")
     targets = [BY_NAME[name] for name in options.target or BY_NAME]
     jobs = max(1, min(options.jobs, len(targets)))
@@ -72,12 +121,11 @@ def main() -> int:
     limit = f"-max_total_time={seconds}" if options.inputs is None else f"-runs={options.inputs}"
     print(f"seed {options.seed}", flush=True)
     try:
-        with ThreadPoolExecutor(jobs) as pool:
-            passed = list(pool.map(lambda target: fuzz(target, [limit, f"-seed={options.seed}"]), targets))
+        failed = campaign(targets, [limit, f"-seed={options.seed}"], jobs)
     except KeyboardInterrupt:
         return 130
-    print(f"seed {options.seed}: {len(targets)} targets, {passed.count(False)} failed")
-    return int(not all(passed))
+    print(f"seed {options.seed}: {len(targets)} targets, {failed} failed")
+    return int(failed > 0)
 
 
 if __name__ == "__main__":

@@ -72,7 +72,7 @@ def test_a_large_allocation_is_found() -> None:
 _PLANTED = """
 import sys, atheris
 from tests.fuzz.target import Target, seal_end
-from tests.fuzz.worker import fuzz
+from tests.fuzz.run import fuzz
 
 @atheris.instrument_func
 def parse(data):
