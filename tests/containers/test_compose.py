@@ -123,7 +123,6 @@ async def test_all_stop_in_order_with_one_missing(deployed: Deployed) -> None:
     async with deployed.cluster() as cluster:
         await asyncio.to_thread(cluster.container(3).stop)
         await cluster.fenced(3)
-        began = time.monotonic()
         await asyncio.to_thread(deployed.compose.stop, down=False)
-        assert time.monotonic() - began < 30
+        # A broker that outlasts the grace period is killed and exits with 137.
         assert [cluster.container(number).wait()["StatusCode"] for number in cluster.ids] == [0, 0, 0]

@@ -12,9 +12,11 @@ import flyq
 from flyq import TopicPartition
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.broker.handlers import fetch_wait
 from flyq.client.api import Client
 from flyq.model import errors as e
 from tests.support.fake_broker import Events
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 
 def config(data_dir: Path, port: int = 0) -> BrokerConfig:
@@ -96,15 +98,16 @@ async def test_positions(client: Client) -> None:
             await consumer.getone()
 
 
-async def test_a_long_poll_is_woken_at_once(client: Client) -> None:
+async def test_a_long_poll_is_woken_at_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetch_wait, "MAX_WAIT_MS", LONG_MS)
     await client.admin.create_topics(["t"])
     loop = asyncio.get_running_loop()
-    async with client.producer() as producer, client.consumer("t", fetch_max_wait_ms=60_000) as consumer:
+    async with client.producer() as producer, client.consumer("t", fetch_max_wait_ms=LONG_MS) as consumer:
         waiting = asyncio.ensure_future(consumer.getone())
         await asyncio.sleep(0.05)
         began = loop.time()
         await producer.send_and_wait("t", b"now")
-        assert (await waiting).value == b"now" and loop.time() - began < 20
+        assert (await waiting).value == b"now" and loop.time() - began < HANG_SECONDS
 
 
 async def test_administering(client: Client) -> None:

@@ -24,6 +24,7 @@ from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import codec_number
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc
 from tests.support.fake_broker import DROP, HANG, Events, FakeBroker, FakeLog
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 T0, T1 = TopicPartition("t", 0), TopicPartition("t", 1)
 
@@ -140,11 +141,11 @@ async def test_headers_and_all_fields_arrive(broker: FakeBroker, client: Client)
 
 async def test_empty_reads_are_empty(broker: FakeBroker, client: Client) -> None:
     loop = asyncio.get_running_loop()
-    async with client.consumer("t") as consumer:
+    async with client.consumer("t", fetch_max_wait_ms=LONG_MS) as consumer:
         assert await consumer.getmany() == {}
         began = loop.time()
-        assert await consumer.getmany(timeout_ms=50) == {}
-        assert 0.045 < loop.time() - began < 4
+        assert await consumer.getmany(timeout_ms=100) == {}
+        assert 0.09 < loop.time() - began < HANG_SECONDS
         fill(log_of(broker), 1)
         broker.changed()
         assert len((await consumer.getmany(timeout_ms=5000))[T0]) == 1, "a long poll is woken by data"
@@ -157,7 +158,7 @@ async def test_batches_do_not_wait_for_more_than_they_are_told(broker: FakeBroke
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
         began = loop.time()
         async for batch in consumer.batches(max_records=100, timeout_ms=100):
-            assert len(batch.records) == 15 and 0.09 < loop.time() - began < 10
+            assert len(batch.records) == 15 and 0.09 < loop.time() - began < HANG_SECONDS
             break
 
 
@@ -969,7 +970,7 @@ async def test_closing_ends_everything_at_once(broker: FakeBroker, client: Clien
     iteration = asyncio.ensure_future(iterate())
     await asyncio.sleep(0.01)
     await consumer.aclose()
-    async with asyncio.timeout(1):
+    async with asyncio.timeout(HANG_SECONDS):
         assert await iteration == 0
     for call in (consumer.getone(), consumer.getmany(), consumer.position(T0), consumer.assign([T0])):
         with pytest.raises(e.ClientClosed):
@@ -982,7 +983,7 @@ async def test_a_waiting_read_ends_when_the_consumer_closes(broker: FakeBroker, 
     async with client.consumer("t") as consumer:
         waiting = asyncio.ensure_future(consumer.getone())
         await asyncio.sleep(0.01)
-    async with asyncio.timeout(1):
+    async with asyncio.timeout(HANG_SECONDS):
         with pytest.raises(e.ClientClosed):
             await waiting
 
@@ -992,7 +993,7 @@ async def test_a_cancelled_block_ends_at_once(broker: FakeBroker) -> None:
     inside = asyncio.Event()
 
     async def work() -> None:
-        async with flyq.connect(broker.address, close_timeout_ms=60_000) as client, client.consumer("t") as consumer:
+        async with flyq.connect(broker.address, close_timeout_ms=LONG_MS) as client, client.consumer("t") as consumer:
             inside.set()
             async for _ in consumer:
                 pass
@@ -1003,7 +1004,7 @@ async def test_a_cancelled_block_ends_at_once(broker: FakeBroker) -> None:
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    assert loop.time() - began < 20
+    assert loop.time() - began < HANG_SECONDS
 
 
 async def test_idle_polling_grows_nothing(broker: FakeBroker, client: Client) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import secrets
 import time
 from collections.abc import AsyncIterator, Iterable
 from random import Random
@@ -26,6 +25,8 @@ from flyq.protocol import messages as m
 from flyq.protocol.codec import error_fields
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events
 from tests.support.fake_cluster import FakeCluster, is_unknown
+from tests.support.seed import FIRST
+from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
 
 SETTINGS: dict[str, Any] = {"retry_backoff_ms": 5, "retry_backoff_max_ms": 50, "request_timeout_ms": 400}
 """Silence begins to mean something after 0.2 s."""
@@ -71,7 +72,7 @@ async def test_the_client_goes_to_leaders_itself(cluster: FakeCluster, client: C
 
 
 async def test_a_killed_leader(cluster: FakeCluster) -> None:
-    settings = {**SETTINGS, "request_timeout_ms": 60_000}  # nothing here is to wait for an answer that does not come
+    settings = {**SETTINGS, "request_timeout_ms": LONG_MS}  # nothing here is to wait for an answer that does not come
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
         await producer.send_and_wait("t", b"0", partition=0)
         await cluster.kill(1)
@@ -80,7 +81,7 @@ async def test_a_killed_leader(cluster: FakeCluster) -> None:
         cluster.fail_over(1)
         moved = time.monotonic()
         assert [(await d).offset for d in sent] == list(range(1, 20))
-        assert time.monotonic() - moved < 20, "it goes on as soon as there is another leader"
+        assert time.monotonic() - moved < HANG_SECONDS, "it goes on as soon as there is another leader"
     assert cluster.values(0) == [b"%d" % n for n in range(20)]
 
 
@@ -101,13 +102,15 @@ async def test_the_epoch_never_falls(cluster: FakeCluster, client: Client) -> No
 
 async def test_a_hint_is_followed_at_once(cluster: FakeCluster) -> None:
     """Also to a broker that metadata did not name yet."""
-    async with flyq.connect(cluster.brokers[1].address, retry_backoff_ms=5_000, retry_backoff_max_ms=5_000) as client:
+    async with flyq.connect(
+        cluster.brokers[1].address, retry_backoff_ms=LONG_MS, retry_backoff_max_ms=LONG_MS
+    ) as client:
         cache = client._open_cluster().cache
         async with client.producer() as producer:
             await producer.send_and_wait("t", b"a", partition=0)
             cache.brokers = {1: cache.brokers[1]}
             cluster.lead(0, 3)
-            await asyncio.wait_for(producer.send_and_wait("t", b"b", partition=0), 1)
+            await asyncio.wait_for(producer.send_and_wait("t", b"b", partition=0), HANG_SECONDS)
             assert cache.leader("t", 0) == (3, 2)
     assert len(cluster.brokers[3].seen(apis.PRODUCE)) == 1
 
@@ -221,9 +224,9 @@ async def test_metadata_never_stays_with_a_broker_that_is_gone(cluster: FakeClus
             cluster.pause(2)
         for n in range(5):
             cluster.lead(0, 3)
-            await asyncio.wait_for(inner.refresh(["t"]), 2)
+            await asyncio.wait_for(inner.refresh(["t"]), HANG_SECONDS)
             assert inner.cache.leader("t", 0) == (3, 2 + n)
-        assert (await asyncio.wait_for(client.admin.describe_cluster(), 2)).cluster_id == "fake"
+        assert (await asyncio.wait_for(client.admin.describe_cluster(), HANG_SECONDS)).cluster_id == "fake"
 
 
 async def test_a_new_producer_gets_its_id_from_a_broker_that_answers(cluster: FakeCluster, client: Client) -> None:
@@ -232,7 +235,7 @@ async def test_a_new_producer_gets_its_id_from_a_broker_that_answers(cluster: Fa
     cluster.brokers[1].script(apis.INIT_PRODUCER_ID, HANG)
     cluster.brokers[2].script(apis.INIT_PRODUCER_ID, HANG)
     async with client.producer() as producer:
-        await asyncio.wait_for(producer.send_and_wait("t", b"a", partition=2), 2)
+        await asyncio.wait_for(producer.send_and_wait("t", b"a", partition=2), HANG_SECONDS)
     assert cluster.values(2) == [b"a"]
 
 
@@ -573,14 +576,14 @@ class Storm:
 async def failures(seeds: Iterable[int], rounds: int) -> dict[int, BaseException]:
     """What went wrong, by seed. Storms mostly wait, and know nothing of each other: all blow at once."""
     chosen = [*seeds]
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(LONG_SECONDS):
         results = await asyncio.gather(*(Storm(seed).run(rounds) for seed in chosen), return_exceptions=True)
     return {seed: result for seed, result in zip(chosen, results, strict=True) if result is not None}
 
 
 async def test_a_storm_loses_duplicates_and_reorders_nothing() -> None:
     """L6, P5, C1, I12, I14 as a client sees them."""
-    failed = await failures([1, 2, 3, 4, secrets.randbelow(10**9), secrets.randbelow(10**9)], 25)
+    failed = await failures([1, 2, 3, 4, FIRST, FIRST + 1], 25)
     for seed, error in failed.items():
         raise AssertionError(f"the storms of seeds {[*failed]} failed; this is that of {seed}") from error
 

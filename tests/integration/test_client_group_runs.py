@@ -20,6 +20,7 @@ from flyq.protocol import apis
 from tests.integration.test_client_groups import connect, fill, member, until
 from tests.support.fake_broker import HANG, Events, FakeBroker
 from tests.support.fake_groups import FakeGroups
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 QUICK = Retry(attempts=3, backoff="1ms..4ms")
 
@@ -279,14 +280,14 @@ async def test_the_end_is_bounded(broker: FakeBroker, groups: FakeGroups) -> Non
         finally:
             cancelled.append(record.offset)
 
-    async with flyq.connect(broker.address, close_timeout_ms=60_000) as client:
+    async with flyq.connect(broker.address, close_timeout_ms=LONG_MS) as client:
         consumer = member(client)
         await consumer.start()
         running = asyncio.ensure_future(consumer.run(handler, shutdown_timeout_ms=100))
         await began.wait()
         start = time.monotonic()
         await consumer.aclose()  # ends the run, too
-        assert time.monotonic() - start < 20
+        assert time.monotonic() - start < HANG_SECONDS
         await running
     assert sorted(cancelled) == list(range(len(cancelled)))
     assert groups.offsets()[0] == 0

@@ -18,6 +18,7 @@ from flyq.protocol import apis
 from flyq.records.builder import encode_batch, hole_batch
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker, FakeLog
 from tests.support.fake_groups import FakeGroups
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 PARTITIONS = 4
 PLACES = [TopicPartition("t", number) for number in range(PARTITIONS)]
@@ -768,8 +769,10 @@ async def test_without_membership_by_itself(broker: FakeBroker, groups: FakeGrou
 async def test_closing_is_bounded_whatever_hangs(broker: FakeBroker, groups: FakeGroups, events: Events) -> None:
     fill(broker.topics["t"].logs[0], 10)
     loop = asyncio.get_running_loop()
-    async with flyq.connect(broker.address, close_timeout_ms=600, on_state=events) as client:  # requests may take 30 s
-        consumer = member(client, auto_commit_interval_ms=60_000)
+    async with flyq.connect(
+        broker.address, close_timeout_ms=600, request_timeout_ms=LONG_MS, on_state=events
+    ) as client:
+        consumer = member(client, auto_commit_interval_ms=LONG_MS)
         await consumer.start()
         await consumer.getone()
         await consumer.getone()
@@ -777,7 +780,7 @@ async def test_closing_is_bounded_whatever_hangs(broker: FakeBroker, groups: Fak
         broker.script(apis.GROUP_HEARTBEAT, *[HANG] * 100)
         began = loop.time()
         await consumer.aclose()
-        assert 0.3 < loop.time() - began < 15
+        assert 0.3 < loop.time() - began < HANG_SECONDS
         assert events.of("commit_failed")
         assert events.of("group_trouble")
 

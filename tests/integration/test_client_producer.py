@@ -20,6 +20,7 @@ from flyq.protocol import messages as m
 from flyq.protocol.codec import error_fields
 from flyq.records.message import Message
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 SECONDS = 10
 
@@ -303,20 +304,18 @@ async def test_linger_gathers_company_but_not_for_longer(broker: FakeBroker, cli
         await deliveries[0]
         took = loop.time() - began
         assert all(d.done for d in deliveries)
-    assert 0.095 <= took < 5
+    assert 0.095 <= took < HANG_SECONDS
     assert len(broker.seen(apis.PRODUCE)) == 2
 
 
 async def test_linger_holds_while_a_task_keeps_sending(broker: FakeBroker, client: Client) -> None:
     """`send` that finds room never waits; the loop gets its turn all the same."""
-    loop = asyncio.get_running_loop()
     async with client.producer(linger_ms=5, buffer_memory=1 << 26) as producer:
         await producer.send_and_wait("t", b"warm")
         first = await producer.send("t", b"first")
-        began = loop.time()
         while not first.done:
             await producer.send("t", b"more")
-            assert loop.time() - began < 10
+            assert producer.buffered_bytes < 1 << 25, "send() did not yield before the buffer filled"
         await producer.flush()
 
 
@@ -561,7 +560,7 @@ async def test_delivery_timeout_says_what_is_known(broker: FakeBroker) -> None:
         began = loop.time()
         with pytest.raises(e.DeliveryTimeout, match=r"not written.*1 of 2 in sync") as caught:
             await producer.send_and_wait("t", b"v")
-        assert 0.09 < loop.time() - began < 10
+        assert 0.09 < loop.time() - began < HANG_SECONDS
         assert caught.value.details["outcome"] == "not written"
         broker.always[apis.PRODUCE.name] = lambda *_: None  # no answer
         with pytest.raises(e.DeliveryTimeout, match="unknown") as caught:
@@ -681,14 +680,14 @@ async def test_closing_refuses_who_was_just_given_room(broker: FakeBroker, clien
 async def test_closing_ends_in_the_stated_time(broker: FakeBroker) -> None:
     broker.always[apis.PRODUCE.name] = lambda *_: None
     loop = asyncio.get_running_loop()
-    async with flyq.connect(broker.address, close_timeout_ms=60_000) as client:
+    async with flyq.connect(broker.address, close_timeout_ms=LONG_MS, request_timeout_ms=LONG_MS) as client:
         producer = client.producer(buffer_memory=2048, batch_size=1024, max_request_bytes=2048)
         delivery = await producer.send("t", bytes(900))
         blocked = asyncio.ensure_future(producer.send("t", bytes(1500)))
         await asyncio.sleep(0.01)
         began = loop.time()
         await producer.aclose(timeout_ms=100)
-        assert 0.09 < loop.time() - began < 20
+        assert 0.09 < loop.time() - began < HANG_SECONDS
         with pytest.raises(e.ClientClosed, match="may or may not"):
             await delivery
         with pytest.raises(e.ClientClosed):
@@ -722,14 +721,17 @@ async def test_closing_the_client_waits_for_a_producer_that_is_closing(broker: F
     assert (first.result().offset, second.result().offset) == (0, 1) and producer._has_ended
 
 
-async def test_a_cancelled_block_ends_in_the_stated_time(broker: FakeBroker, client: Client) -> None:
+async def test_a_cancelled_block_ends_in_the_stated_time(broker: FakeBroker) -> None:
     """Ctrl-C cancels the main task: the block delivers or gives up within close_timeout_ms."""
     broker.always[apis.PRODUCE.name] = lambda *_: None
     loop = asyncio.get_running_loop()
     inside = asyncio.Event()
 
     async def work() -> None:
-        async with client.producer() as producer:
+        async with (
+            flyq.connect(broker.address, close_timeout_ms=500, request_timeout_ms=LONG_MS) as client,
+            client.producer(delivery_timeout_ms=LONG_MS) as producer,
+        ):
             inside.set()
             await producer.send_and_wait("t", b"v")
 
@@ -740,7 +742,7 @@ async def test_a_cancelled_block_ends_in_the_stated_time(broker: FakeBroker, cli
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    assert loop.time() - began < 15, "close_timeout_ms is 500, a request may take 30 s"
+    assert loop.time() - began < HANG_SECONDS
 
 
 async def test_flush_waits_for_all_and_no_longer_than_told(broker: FakeBroker, client: Client) -> None:

@@ -20,6 +20,8 @@ from flyq.protocol import apis
 from flyq.protocol import messages as m
 from flyq.protocol.codec import error_fields
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, FakeBroker
+from tests.support.seed import SEED
+from tests.support.timeouts import LONG_SECONDS
 
 PARTITIONS = 3
 UNKNOWN = {"outcome": "unknown"}
@@ -33,10 +35,10 @@ class Sent:
         self.cancelled: list[tuple[int, bytes]] = []
         self.order: defaultdict[tuple[int, int], list[bytes]] = defaultdict(list)
 
-    async def work(self, producer: Producer, name: int, random: Random, until: float) -> None:
-        """A task that sends until then."""
+    async def work(self, producer: Producer, name: int, random: Random) -> None:
+        """Send a fixed number of rounds of records."""
         number = 0
-        while asyncio.get_running_loop().time() < until:
+        for _ in range(20):
             partition = random.randrange(PARTITIONS)
             values = [b"%d.%d" % (name, number + i) for i in range(random.randrange(1, 20))]
             number += len(values)
@@ -106,14 +108,14 @@ def misbehave(broker: FakeBroker, random: Random) -> None:
     )
 
 
-async def trouble(brokers: list[FakeBroker], random: Random, until: float) -> None:
+async def trouble(brokers: list[FakeBroker], random: Random) -> None:
     """Leaders move, connections break, and the topic may not be seen for a while."""
     visible = [broker._info for broker in brokers]
 
     def hidden(name: str) -> m.TopicInfo:
         return m.TopicInfo(**error_fields(e.NotAuthorized("no")), name=name)
 
-    while asyncio.get_running_loop().time() < until:
+    for _ in range(7):
         for broker in brokers:
             broker._info = hidden  # type: ignore[method-assign]
         await asyncio.sleep(random.random() * 0.05)
@@ -127,7 +129,7 @@ async def trouble(brokers: list[FakeBroker], random: Random, until: float) -> No
         random.choice(brokers).drop_connections()
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [2 * SEED + 1, 2 * SEED + 2])
 async def test_what_is_told_is_true(seed: int) -> None:
     random = Random(seed)
     sent = Sent()
@@ -138,11 +140,10 @@ async def test_what_is_told_is_true(seed: int) -> None:
         calm = [broker.action_for for broker in brokers]
         for broker in brokers:
             misbehave(broker, random)
-        async with asyncio.timeout(30), flyq.connect([first.address, second.address], **settings) as client:
+        async with asyncio.timeout(LONG_SECONDS), flyq.connect([first.address, second.address], **settings) as client:
             producer = client.producer(delivery_timeout_ms=random.choice([200, 5000]), batch_size=1024)
-            until = asyncio.get_running_loop().time() + 0.7
-            tasks = [sent.work(producer, name, random, until) for name in range(4)]
-            await asyncio.gather(trouble(brokers, random, until), *tasks)
+            tasks = [sent.work(producer, name, random) for name in range(4)]
+            await asyncio.gather(trouble(brokers, random), *tasks)
             for broker, action_for in zip(brokers, calm, strict=True):
                 broker.action_for = action_for  # type: ignore[method-assign]
                 broker.drop_connections()

@@ -139,7 +139,7 @@ def test_a_slice_has_every_record_once(tmp_path: Path) -> None:
     results = msgspec.json.decode(output.read_bytes(), type=Results)
     assert results.complete, done.stderr[-3000:]
     assert results.account.is_right, done.stderr[-3000:]
-    assert results.account.acknowledged > 1000
+    assert results.account.acknowledged > 0  # `make soak` measures the rate.
     assert {name.partition(" ")[0] for name in BOUNDS} <= {row.name.partition(" ")[0] for row in results.judged}
     assert all(results.highest(f"{what} broker 3") > 0 for what in ("in use", "resident", "descriptors", "threads"))
     assert done.returncode == (1 if results.faults() else 0)  # so short a time may not be flat

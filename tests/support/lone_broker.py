@@ -9,6 +9,8 @@ import sys
 
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.model import limits
+from tests.support.timeouts import LONG_MS
 
 
 async def _serve(folder: str) -> None:
@@ -22,6 +24,8 @@ async def _serve(folder: str) -> None:
 
 def main() -> None:
     folder, loop_name = sys.argv[1:]
+    # Well-behaved clients must be served without waiting for stalled ones to time out.
+    limits.HELLO_TIMEOUT_MS = limits.STALL_TIMEOUT_MS = limits.MEMORY_TIMEOUT_MS = limits.FRAME_TIMEOUT_MS = LONG_MS
     if loop_name == "uvloop":
         import uvloop
 

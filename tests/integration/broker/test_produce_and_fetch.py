@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from flyq.broker.handlers import fetch_wait
 from flyq.model.errors import (
     CorruptBatch,
     FencedLeaderEpoch,
@@ -28,6 +29,7 @@ from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, stamp_produ
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.replica.shell import Pending
+from tests.support.timeouts import LONG_MS
 
 
 @pytest.mark.parametrize("policy", ["group", "interval", "os"])
@@ -79,17 +81,16 @@ async def test_several_partitions_fail_alone(rig: Any) -> None:
     assert sum(result.size for result in answer.partitions) == len(data)
 
 
-async def test_a_long_poll_wakes_with_the_record(rig: Any) -> None:
+async def test_a_long_poll_wakes_with_the_record(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     await rig.create("orders", 2)
-    before = rig.connection._loop.time()
-    waiting = asyncio.ensure_future(rig.fetch("orders", partition=1, max_wait_ms=20_000))
+    monkeypatch.setattr(fetch_wait, "MAX_WAIT_MS", LONG_MS)  # Far beyond the rig's request timeout.
+    waiting = asyncio.ensure_future(rig.fetch("orders", partition=1, max_wait_ms=LONG_MS))
     # answers of one connection may overtake each other: this one proves that the fetch is under way
     await rig.ask(apis.API_VERSIONS, m.ApiVersionsRequest())
     assert not waiting.done()
     await rig.produce("orders", b"news", partition=1)
     _, records = await waiting
     assert [record.value for record in records] == [b"news"]
-    assert rig.connection._loop.time() - before < 10
 
 
 async def test_a_long_poll_of_several_partitions(rig: Any) -> None:

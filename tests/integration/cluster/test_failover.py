@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from bench.failover import Result, document, longest_gap, measure, summarise, table
+from tests.support.timeouts import HANG_SECONDS
 
-COMES_BACK_SECONDS = 20.0
-"""Longer than an election after an election: the service did not come back by itself."""
 PARTITIONS = 30
 
 
@@ -30,7 +29,7 @@ async def test_the_gap_of_a_cut(tmp_path: Path) -> None:
 def judge(result: Result, kinds: set[str]) -> None:
     assert {row.kind for row in result.summary()} == kinds
     for row in result.summary():
-        assert 0 < row.longest < COMES_BACK_SECONDS, table(result)
+        assert 0 < row.longest < HANG_SECONDS, table(result)  # `make failover` measures the gap.
     assert result.report.is_clean, result.report
     assert set(document(result)) == {"summary", "gaps", "left_out", "history"}
 

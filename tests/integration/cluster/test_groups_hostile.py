@@ -179,13 +179,13 @@ async def test_a_group_has_a_thousand_members_at_most(node: Node) -> None:
 
 
 @pytest.mark.parametrize("leaves", [False, True])
-async def test_members_that_join_and_vanish_a_thousand_times_a_second(node: Node, leaves: bool) -> None:
+async def test_members_that_join_and_vanish_repeatedly(node: Node, leaves: bool) -> None:
     other = await bystander(node)
     connection = await connect(node)
     await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"warm") for _ in range(20)])
-    before, codes, end = memory_of(node), Counter[int](), time.monotonic() + 5
+    before, codes, began = memory_of(node), Counter[int](), time.monotonic()
     count = 0
-    while time.monotonic() < end:
+    while count < 20_000:
         members = [secrets.token_bytes(16) for _ in range(AT_ONCE)]
         answers = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"storm", member) for member in members])
         codes.update(answer.error for answer in answers)
@@ -195,7 +195,8 @@ async def test_members_that_join_and_vanish_a_thousand_times_a_second(node: Node
             answers = await all_of(connection, apis.GROUP_HEARTBEAT, left)
             codes.update(answer.error for answer in answers)
     more = memory_of(node) - before
-    print(f"{count / 5:.0f} joins/s: {dict(codes)}, {more / MIB:.1f} MiB more, bystander {other.slowest:.2f} s")
+    rate = count / (time.monotonic() - began)
+    print(f"{rate:.0f} joins/s: {dict(codes)}, {more / MIB:.1f} MiB more, bystander {other.slowest:.2f} s")
     assert more < MOST_MORE
     assert set(codes) <= TYPED | ({errors.UnknownMember.code} if leaves else set()), codes
     await other.unharmed()

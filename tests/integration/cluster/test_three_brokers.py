@@ -9,6 +9,7 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -19,6 +20,8 @@ from flyq.broker.health import not_ready
 from flyq.client.api import Client, connect
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError, ForeignFolder, NotAvailable, NotReady, TopicExists, UnknownTopic
+from flyq.replica import isr
+from tests.support.timeouts import HANG_SECONDS, LONG_SECONDS
 
 IDS = (1, 2, 3)
 SECONDS = 30.0
@@ -118,9 +121,8 @@ async def test_one_leaves_in_order_and_comes_back(trio: Trio) -> None:
         image = trio.running[1].core.image
         assert 2 in image.fenced
         assert all(2 not in s.isr and s.leader != 2 for t in image.topics_by_id.values() for s in t.partitions)
-        began = time.monotonic()
-        await produce(client, 100, 100)
-        assert time.monotonic() - began < 4.0  # LAG_SECONDS is 5: nobody waits for the one that left
+        with patch.object(isr, "LAG_SECONDS", LONG_SECONDS):  # Writes must not wait for the stopped broker to lag.
+            await asyncio.wait_for(produce(client, 100, 100), HANG_SECONDS)
         await trio.start(2)
         await trio.whole()
         assert await consumed(client, 200) == list(range(200))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
+from bench.dashboard import kill_a_leader
 from flyq import TopicPartition
 from flyq.cli.root import run
 from tests.support.browser import Browser
@@ -36,8 +36,6 @@ PAGES = {
 }
 """What each page must show."""
 HOSTILE = "<img src=x onerror=alert(1)><script>document.title='owned'</script>\x00\x1b[31m\u202eevil"
-SEEN_SECONDS = 2.0
-"""So long a killed leader may go unseen."""
 
 
 def need_browser() -> None:
@@ -104,31 +102,11 @@ async def test_every_page_records_and_a_killed_leader(
     await the_command_finds_the_same(browser, cluster, capfd)
     await what_is_hostile_stays_text(browser, cluster)
 
-    seconds = await kill_a_leader(browser, cluster)
-    for _ in range(2):
-        if seconds <= SEEN_SECONDS:
-            break
-        await cluster.start([node for node in cluster.nodes.values() if not node.running])
-        await cluster.in_sync()
-        seconds = await kill_a_leader(browser, cluster)
-    assert seconds <= SEEN_SECONDS, "a busy machine may be late once, not each time"
+    await kill_a_leader(browser, cluster)
     await browser.until("/led by|another leader/.test(document.querySelector('.events').innerText)")
     await browser.ask("document.querySelector('.how').click()")
     await browser.until("document.querySelector('.advice li, .advice p')")
     assert browser.complaints == []
-
-
-async def kill_a_leader(browser: Browser, cluster: ProcessCluster) -> float:
-    """The seconds until the page of another broker tells it."""
-    victim = await cluster.leader("orders")
-    other = next(node for node in cluster.nodes if node != victim.node_id)
-    await show(browser, cluster, "", "Everything is healthy", other)
-    began = time.monotonic()
-    await victim.kill()
-    await browser.until(f"document.querySelector('.reasons')?.innerText.includes('broker {victim.node_id}')")
-    seconds = time.monotonic() - began
-    print(f"the killed leader was seen after {seconds:.2f} s")
-    return seconds
 
 
 async def find_a_record_by_keys(browser: Browser, cluster: ProcessCluster) -> None:

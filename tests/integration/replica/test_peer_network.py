@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, BrokerUnreachable, ConfigError, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PAYLOAD, MAX_PEER_UNSENT
+from flyq.raft import transport_tls
 from flyq.raft.transport import Hello, Refusal, encode_hello
 from flyq.raft.transport_frame import KIND_HELLO, KIND_MESSAGE, encode_frame, frame_head
 from flyq.raft.transport_tls import Address
@@ -27,6 +28,7 @@ from flyq.security.identity import Identity
 from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
 from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
+from tests.support.timeouts import LONG_SECONDS
 
 TIMEOUT = 20.0
 CLUSTER = "cluster-1"
@@ -204,7 +206,8 @@ async def test_a_large_payload_lies_in_a_buffer_of_its_own_size(net: Net) -> Non
     assert MIB < len(data.obj) < MIB + 200
 
 
-async def test_a_lost_link_ends_calls_and_is_made_again_at_once(net: Net) -> None:
+async def test_a_lost_link_ends_calls_and_is_made_again_at_once(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transport_tls, "REFUSED_BACKOFF", LONG_SECONDS)
     one, two = await net.pair()
     for asking, peer in ((one, 2), (two, 1)):
         one.gate = two.gate = asyncio.Event()
@@ -216,7 +219,7 @@ async def test_a_lost_link_ends_calls_and_is_made_again_at_once(net: Net) -> Non
         one.gate.set()
         for broker in (one, two):
             await broker.next("lost")
-            await asyncio.wait_for(broker.next("connected"), 2.0)
+            await broker.next("connected")
     assert (await one.network.call(2, 1, b"again", timeout=TIMEOUT))[0] == b"again"
 
 

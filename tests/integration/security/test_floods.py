@@ -108,7 +108,7 @@ async def test_a_client_that_hangs_does_not_hold_up_the_stop(secure: Any) -> Non
         assert await asyncio.to_thread(connected.wait, 20)
         began = time.monotonic()
         await secure.broker.stop()
-        assert time.monotonic() - began < 10
+        assert time.monotonic() - began < 29, "the stop waited for the TLS shutdown timeout, which uvloop fixes at 30 s"
     finally:
         stopped.set()
         await hanging

@@ -20,6 +20,7 @@ from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.protocol import apis
 from tests.support.commands import environment
 from tests.support.fake_broker import HANG, FakeBroker
+from tests.support.timeouts import LONG_MS
 
 
 @contextmanager
@@ -75,7 +76,10 @@ def silent() -> Iterator[sync.Client]:
             broker.always[apis.PRODUCE.name] = broker.always[apis.FETCH.name] = HANG
             yield broker
 
-    with in_thread(serve) as broker, sync.connect(broker.address, close_timeout_ms=300) as connected:
+    with (
+        in_thread(serve) as broker,
+        sync.connect(broker.address, close_timeout_ms=300, request_timeout_ms=LONG_MS) as connected,
+    ):
         yield connected
 
 

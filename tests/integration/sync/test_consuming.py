@@ -13,6 +13,7 @@ import pytest
 from flyq import TopicPartition, sync
 from flyq.model import errors as e
 from flyq.sync.call import Call
+from tests.support.timeouts import HANG_SECONDS
 
 
 @pytest.fixture
@@ -134,10 +135,10 @@ def test_waiting_has_a_limit(client: sync.Client, topic: str) -> None:
             before = time.monotonic()
             with pytest.raises(TimeoutError), sync.timeout(0.05):
                 ask()
-            assert time.monotonic() - before < 20
+            assert time.monotonic() - before < HANG_SECONDS
         before = time.monotonic()
-        assert consumer.getmany(timeout_ms=50) == {}
-        assert time.monotonic() - before < 20
+        assert consumer.getmany(timeout_ms=100) == {}
+        assert time.monotonic() - before < HANG_SECONDS
         producer.send_many(topic, [b"0", b"1"])
         with sync.timeout(10):
             assert [consumer.getone().value, consumer.getone().value] == [b"0", b"1"]

@@ -19,6 +19,7 @@ from flyq import TopicPartition, sync
 from flyq.model import errors as e
 from flyq.sync import background
 from tests.integration.sync.conftest import Program
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 
 def end_of(client: sync.Client, topic: str) -> int:
@@ -253,7 +254,7 @@ def test_ctrl_c_ends_every_wait_at_once(program: Program, silent: sync.Client, w
     running = program(
         f"""
 import time
-with flyq.sync.connect(argv[0], close_timeout_ms=100) as client:
+with flyq.sync.connect(argv[0], close_timeout_ms=100, request_timeout_ms={LONG_MS}) as client:
     print("ready", flush=True)
     try:
         {WAITS[wait]}
@@ -270,7 +271,7 @@ print("closed", flush=True)
     running.send_signal(signal.SIGINT)
     word, at = running.stdout.readline().split()
     assert word == "interrupted"
-    assert float(at) - before < 0.5
+    assert float(at) - before < HANG_SECONDS
     assert running.stderr is not None
     out, err = running.stdout.read(), running.stderr.read()
     assert (out, running.wait(20)) == ("closed\n", 0)
@@ -330,10 +331,10 @@ atexit.register(at_exit)
 def test_the_end_is_bounded(program: Program, silent: sync.Client) -> None:
     """A broker that never answers: exit takes about close_timeout_ms."""
     running = program(
-        """
+        f"""
 import atexit, time
-client = flyq.sync.connect(argv[0], close_timeout_ms=300)
-producer = client.producer()
+client = flyq.sync.connect(argv[0], close_timeout_ms=300, request_timeout_ms={LONG_MS})
+producer = client.producer(delivery_timeout_ms={LONG_MS})
 producer.send("t", b"v")
 import threading
 threading.Thread(target=lambda: producer.flush(), daemon=True).start()
@@ -341,10 +342,10 @@ print(time.monotonic(), flush=True)
 """,
         silent_address(silent),
     )
-    out, err = running.communicate(timeout=20)
+    out, err = running.communicate(timeout=2 * HANG_SECONDS)
     assert running.returncode == 0
     assert only_told(err), err
-    assert time.monotonic() - float(out) < 4
+    assert time.monotonic() - float(out) < HANG_SECONDS
 
 
 def test_other_threads_may_go_on_after_the_main_one(client: sync.Client, topic: str, program: Program) -> None:

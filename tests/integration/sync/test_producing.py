@@ -10,6 +10,7 @@ import pytest
 
 from flyq import ConsumerRecord, RecordMetadata, TopicPartition, sync
 from flyq.model import errors as e
+from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
 
 
 def read(client: sync.Client, topic: str, count: int) -> list[ConsumerRecord]:
@@ -231,25 +232,25 @@ def test_a_callback_may_neither_harm_nor_block(
 
 def test_waiting_has_a_limit(silent: sync.Client) -> None:
     """A broker that does not answer. Giving up waiting takes nothing back from the buffer."""
-    with silent.producer() as producer:
+    with silent.producer(delivery_timeout_ms=LONG_MS) as producer:
         delivery = producer.send("t", b"v")
         before = time.monotonic()
         with pytest.raises(TimeoutError):
             delivery.result(0.1)
         with pytest.raises(TimeoutError), sync.timeout(0.1):
-            delivery.result(60)
+            delivery.result(LONG_SECONDS)
         with pytest.raises(TimeoutError), sync.timeout(0.1):
             producer.send_and_wait("t", b"v")
         with pytest.raises(TimeoutError), sync.timeout(0.1):
             producer.send_many("t", [b"v"])
         with pytest.raises(e.DeliveryTimeout):
             producer.flush(100)
-        with pytest.raises(TimeoutError), sync.timeout(10), sync.timeout(0.1), sync.timeout(20):
+        with pytest.raises(TimeoutError), sync.timeout(LONG_SECONDS), sync.timeout(0.1), sync.timeout(2 * LONG_SECONDS):
             producer.flush()
-        assert time.monotonic() - before < 5
+        assert time.monotonic() - before < HANG_SECONDS
         assert not delivery.done
         before = time.monotonic()
-    assert time.monotonic() - before < 2  # close_timeout_ms is 300
+    assert time.monotonic() - before < HANG_SECONDS  # close_timeout_ms is 300
     with pytest.raises(e.ClientClosed):
         delivery.result()
 

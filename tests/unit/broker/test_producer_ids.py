@@ -16,6 +16,7 @@ from flyq.protocol import apis
 from flyq.protocol.producer_messages import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol.request import Request
 from flyq.raft.seam import Applied
+from tests.support.timeouts import HANG_SECONDS
 
 MakeRequest = Callable[..., Request]
 
@@ -61,7 +62,7 @@ async def test_the_next_block_is_fetched_early(world: Any, consensus: Consensus)
     assert consensus.index == 2
     consensus.gate = asyncio.Event()
     for _ in range(11):
-        async with asyncio.timeout(1):
+        async with asyncio.timeout(HANG_SECONDS):
             await ids.take()
     consensus.gate.set()
     await ids.take()

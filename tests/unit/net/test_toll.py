@@ -105,12 +105,13 @@ async def test_what_cannot_be_held_is_refused_and_the_socket_rests(monkeypatch: 
     monkeypatch.setattr("flyq.net.toll.HELD_SECONDS", 0.2)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
+        began = asyncio.get_running_loop().time()
         await produce(client, 100 * KIB)
         calls = [produce(client, 10) for _ in range(5)]
         for call in calls:
             with pytest.raises(BrokerBusy, match="ask again in"):
                 await call
-        assert client.throttled_until > asyncio.get_running_loop().time() + 60
+        assert client.throttled_until > began + 60
         assert broker.served.count("produce") == 1
 
 

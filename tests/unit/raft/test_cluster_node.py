@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import force_setattr
 
 from flyq.host.clock import ManualClock
 from flyq.host.filesystem import DiskUsage
@@ -34,6 +35,7 @@ from flyq.raft.machine_types import NoteCommit, RaftConfig, Role, Stalled, StepD
 from flyq.raft.member_store import ACCEPT_LOSS_FILE, MemberStore
 from flyq.raft.seam import Applied
 from tests.support.raft_hub import Hub
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 TIMEOUT = 20
 CLUSTER = "cluster-1"
@@ -143,11 +145,13 @@ async def test_a_follower_refuses_and_names_the_leader(group: Group) -> None:
 
 async def test_ten_thousand_proposals_without_a_leader_are_all_answered_at_once(group: Group) -> None:
     await group.start(0)
-    started = time.monotonic()
-    answers = await asyncio.gather(*(group.nodes[0].propose(b"x") for _ in range(10_000)), return_exceptions=True)
+    calls = [asyncio.ensure_future(group.nodes[0].propose(b"x")) for _ in range(10_000)]
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert all(call.done() for call in calls)
+    answers = await asyncio.gather(*calls, return_exceptions=True)
     assert {type(answer) for answer in answers} == {NotLeader}
     assert {tuple(answer.details) for answer in answers if isinstance(answer, NotLeader)} == {()}
-    assert time.monotonic() - started < TIMEOUT
 
 
 async def test_proposals_of_a_leader_that_is_cut_off_end_as_unknown_and_never_twice(group: Group) -> None:
@@ -266,10 +270,16 @@ async def test_a_clean_stop_hands_over(group: Group) -> None:
     await group.start(times={"election_min_ms": 4000, "election_max_ms": 4500, "fallback_ms": 5000, "lease_ms": 3900})
     leader = await group.leader()
     await leader.propose(b"x")
-    started = time.monotonic()
-    await leader.stop()
+    for node in group.nodes.values():  # From now on, only a handover can start an election.
+        for name in ("election_min_ms", "election_max_ms"):
+            force_setattr(node._config, name, LONG_MS)
+    await leader.propose(b"y")  # Restarts the followers' timers.
+    await group.until(lambda: all(b"y" in machine.applied for machine in group.machines.values()))
+    await asyncio.wait_for(leader.stop(), HANG_SECONDS)
     await group.leader(but=leader.node_id)
-    assert time.monotonic() - started < 3.5
+    for node in group.nodes.values():  # The last leader has no successor to wait for.
+        for name in ("election_min_ms", "election_max_ms"):
+            force_setattr(node._config, name, 500)
 
 
 # -- trouble ----------------------------------------------------------------------------------------------
@@ -533,13 +543,14 @@ async def test_a_disk_that_cannot_say_how_full_it_is_takes_no_snapshot_and_stops
 
 async def test_a_loop_that_stood_still_is_told_and_forgiven(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     """RF16: an alarm; all three stood still, so nobody may judge anybody for it (RF10)."""
+    began = time.monotonic()
     await group.start()
     leader = await group.leader()
     term = leader.status().term
     time.sleep(0.7)  # noqa: ASYNC251  # this is the stall
     await asyncio.sleep(0.3)
     assert leader.driver.stalls == 1
-    assert 0.5 < leader.driver.worst_stall < 5
+    assert 0.5 < leader.driver.worst_stall < time.monotonic() - began
     assert any("stood still" in record.getMessage() for record in caplog.records)
     await leader.propose(b"x")
     assert leader.status().term == term

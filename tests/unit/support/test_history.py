@@ -398,10 +398,8 @@ def test_a_line_cut_short_ends_the_history_and_a_damaged_one_is_told(tmp_path: P
         list(read_history(path))
 
 
-def test_a_million_operations_are_judged_in_seconds() -> None:
-    count = 500_000
-
-    def events() -> Iterator[AnyEvent]:
+def test_checking_is_not_quadratic() -> None:
+    def events(count: int) -> Iterator[AnyEvent]:
         for number in range(count):
             yield Invoke(number, "p", "t", f"v{number}")
             yield Ok(number, number & 3, number >> 2)
@@ -409,7 +407,10 @@ def test_a_million_operations_are_judged_in_seconds() -> None:
             for start in range(0, count // 4, 500):
                 yield Poll("r", "t", partition, [(o, f"v{4 * o + partition}") for o in range(start, start + 500)])
 
-    begin = time.process_time()
-    report: Report = check(events())
-    assert report.is_clean and report.records_read == count
-    assert time.process_time() - begin < 20  # 500,000 sends and as many reads; some 3 s on an idle core
+    def cpu_per_record(count: int) -> float:
+        begin = time.thread_time()
+        report: Report = check(events(count))
+        assert report.is_clean and report.records_read == count
+        return (time.thread_time() - begin) / count
+
+    assert cpu_per_record(500_000) < 25 * cpu_per_record(2_000)  # The ratio is 1 if linear and 250 if quadratic.
