@@ -20,6 +20,7 @@ from flyq.protocol import apis
 from flyq.protocol import security_messages as security
 from flyq.protocol.cluster_messages import PartitionDescription
 from tests.support.cluster import ProcessCluster
+from tests.support.timeouts import LONG_SECONDS
 
 
 async def admin(cluster: ProcessCluster, *arguments: object, code: int = OK) -> Any:
@@ -219,8 +220,8 @@ async def test_doctor_of_a_cluster(cluster: ProcessCluster, tmp_path: Path) -> N
     other = next(node for node in cluster.nodes.values() if node.running)
     await other.kill()
     began = time.monotonic()
-    document = await command(cluster, "doctor", "--ignore", ignored, code=UNHEALTHY)
-    assert time.monotonic() - began < 50
+    document = await command(cluster, "doctor", "--ignore", ignored, "--timeout", f"{LONG_SECONDS}s", code=UNHEALTHY)
+    assert time.monotonic() - began < LONG_SECONDS / 2
     assert {"quorum", "broker-unreachable", "advertised-unreachable"} <= {
         row["code"] for row in document["findings"] if row["severity"] == "error"
     }

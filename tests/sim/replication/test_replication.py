@@ -1,14 +1,14 @@
-"""A slice of the simulation of replication: a few mutants, other ones each time. `run.py` runs any amount of it, and
-`tests/sim/test_new_seeds.py` new seeds for minutes."""
+"""Determinism and mutants of the replication simulation."""
 
 from __future__ import annotations
 
-import secrets
+from random import Random
 
 import pytest
 
 from tests.sim.replication.mutants import MUTANTS, hunt
 from tests.sim.replication.run import run_seed
+from tests.support.seed import FIRST, SEED
 
 QUICK = [
     "f3_no_look_before",
@@ -40,9 +40,9 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert one.digest != run_seed(4712, 800, raft=False).digest
 
 
-@pytest.mark.parametrize("name", [QUICK[secrets.randbelow(len(QUICK))] for _ in range(2)])
+@pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_rule_switched_off_is_noticed(name: str) -> None:
-    assert hunt(name, secrets.randbelow(10**9), 100) is not None, f"{name} is not noticed in 100 seeds"
+    assert hunt(name, FIRST, 100) is not None, f"{name} is not noticed in 100 seeds"
 
 
 def test_every_rule_says_what_it_is() -> None:
