@@ -44,12 +44,14 @@ class LoopOwner:
                 self._loop.call_soon(self._expire)
             return
         check_loop(self._loop)
+        if self.thread is None:  # Parent and child would use the same sequence numbers.
+            raise UsageError(f"this client was started in another process; {_ADVICE}")
         if asyncio._get_running_loop() is self._loop:
             self.thread = threading.get_ident()
         elif self._loop.is_closed():
             raise UsageError(f"this client's event loop is closed; {_ADVICE}")
-        elif self._loop.is_running() or self.thread is None:
-            raise UsageError(f"this client's event loop belongs to another thread or process; {_ADVICE}")
+        elif self._loop.is_running():
+            raise UsageError(f"this client's event loop belongs to another thread; {_ADVICE}")
 
     def _expire(self) -> None:
         self.verified = False

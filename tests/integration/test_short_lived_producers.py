@@ -91,3 +91,11 @@ async def test_parent_and_child_do_not_reuse_the_same_id(broker: Broker, closed:
     command = [sys.executable, "-c", FORKING_PROGRAM, str(broker.address), closed]
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
     assert result.stdout.split() == ["0", "1", "2"], result.stderr
+
+
+async def test_an_open_producer_is_refused_in_a_child_that_runs_the_inherited_loop(broker: Broker) -> None:
+    program = FORKING_PROGRAM.replace("run(finish())", "run(send(first))")
+    command = [sys.executable, "-c", program, str(broker.address), "never"]
+    result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
+    assert result.stdout.split() == ["0", "1"], result.stderr
+    assert "UsageError: this client was started in another process" in result.stderr
