@@ -1,17 +1,15 @@
-"""A slice of the simulation of consensus: a few mutants, other ones each time. `tests/sim/test_new_seeds.py` runs new
-seeds for minutes."""
+"""Determinism, regression seeds and mutants of the Raft simulation."""
 
 from __future__ import annotations
 
 import random
-import time
 
 import pytest
 
 from tests.sim.raft.mutants import EDITS, MUTANTS, hunt
 from tests.sim.raft.run import run_seed
+from tests.support.seed import FIRST
 
-FIRST = int(time.time()) * 1000 % 10**10
 QUICK = (
     "OwnEntriesCountAtOnce",
     "GenerationsIgnored",
