@@ -52,7 +52,7 @@ async def rollback_check(
         await _retry(consensus.barrier)
     if is_older():
         # Metadata that has never known this broker assigns it nothing, so all its partitions are quarantined.
-        if broker_id in image().brokers and logs.owned and not accepted:
+        if broker_id in image().brokers and not accepted:
             raise CorruptState(
                 f"the cluster metadata is older than the partitions in {data_dir}, as if raft/ had been restored from "
                 "an old copy; starting could delete records. See docs/runbook.md#quarantined"

@@ -109,7 +109,7 @@ class PartitionManager(PartitionDirectory):
         self._uncreated: set[PartitionId] = set()
         """Offline partitions whose creation failed and is retried."""
         self._unrecorded_index = 0
-        """Metadata index of the latest change to a partition here, or 0 once it is stored."""
+        """Metadata index of the latest change to any partition, or 0 once it is stored."""
         self._changes = Changes(self._carry_out, self._notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
@@ -295,7 +295,9 @@ class PartitionManager(PartitionDirectory):
                 partition.moved()
         if here.appeared or here.vanished or here.moved:
             self._changes.put(here)
-        if here.appeared or here.moved or here.reconfigured:
+        # Other brokers' partitions count too: a broker that registers on old metadata advances its index, which hides
+        # the rollback from the rest.
+        if delta.appeared or delta.moved or delta.reconfigured:
             self._unrecorded_index = image.index
         self._notify()
 

@@ -80,3 +80,25 @@ async def test_old_metadata_on_every_broker(tmp_path: Path, accepted: bool) -> N
         for node in nodes:
             assert has_record(node, "**/old-0")
             assert has_record(node, "quarantine/1/new-0" if accepted else "new-0")
+
+
+async def test_brokers_without_the_changed_partition_refuse_old_metadata_too(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path) as cluster:
+        nodes = list(cluster.nodes.values())
+        client = await cluster.client()
+        for node in nodes:
+            shutil.copytree(node.data / "raft", node.folder / "copy")
+        await client.admin.create_topics({"new": {"num_partitions": 1, "replication_factor": 1}})
+        await cluster.until(lambda: all((n.data / "metadata-index").exists() for n in nodes), "the index is stored")
+        for node in nodes:
+            await node.kill()
+            shutil.rmtree(node.data / "raft")
+            (node.folder / "copy").rename(node.data / "raft")
+        others = [node for node in nodes if not (node.data / "new-0").exists()]
+        for node in others:
+            await node.launch()
+            node.wanted = False
+        await cluster.until(lambda: any("metadata is older" in n.tail() for n in others), "a broker refuses")
+        for node in others:
+            if node.running:
+                await node.kill()
