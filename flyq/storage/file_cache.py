@@ -34,11 +34,15 @@ class ActiveFile(Protocol):
         """Close the file unless it has bytes that were not flushed; True if it is closed now."""
         ...
 
+    def sync_for_eviction(self) -> None:
+        """Flush the file so that it can be closed. An error is raised by the owner's next sync, not here."""
+        ...
+
 
 class FileCache:
     """Thread-safe. `capacity` bounds cached files and maps, and separately the files open for appending, unless
-    `appending` allows more of these. They are closed when they are clean, the longest unused first; dirty ones may
-    exceed the bound until they are flushed."""
+    `appending` allows more of these. They are closed when they are clean, the longest unused first; if too few are
+    clean, others are flushed first."""
 
     def __init__(self, capacity: int = MAX_OPEN_SEGMENT_FILES, appending: int = 0) -> None:
         self._appending = max(capacity, appending)
@@ -84,17 +88,21 @@ class FileCache:
                 self._entries.pop(token, None)
 
     def opened_for_append(self, token: Token, file: ActiveFile) -> None:
-        """Count a file that was opened for appending; closes the longest unused clean ones beyond the bound."""
+        """Count a file that was opened for appending; closes the longest unused ones beyond the bound."""
         with self._lock:
             self._active[token] = file
             excess = len(self._active) - self._appending
             idle = sorted(self._active.items(), key=lambda item: item[1].last_used) if excess > 0 else []
-        for other, active in idle:
-            if excess <= 0:
-                break
-            if other != token and active.close_if_clean():
-                excess -= 1
-                self.closed_for_append(other)
+        for flush in (False, True):
+            for other, active in idle:
+                if len(self._active) <= self._appending:
+                    return
+                if other is token:
+                    continue
+                if flush:
+                    active.sync_for_eviction()
+                if active.close_if_clean():
+                    self.closed_for_append(other)
 
     def closed_for_append(self, token: Token) -> None:
         """The file is closed or sealed."""

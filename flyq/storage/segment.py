@@ -56,6 +56,8 @@ class Segment:
         self._token = Token()
         self._append_file: File | None = None
         self._synced_size = 0
+        self._syncing = threading.Lock()
+        self._eviction_error: OSError | None = None
         self._rebuilding = threading.RLock()
         self.stem = stem_of(folder, base_offset)
         self.suffix = LOG_SUFFIX
@@ -176,6 +178,20 @@ class Segment:
             self._append_file = None  # an append under way holds its own reference
         return self._append_file is None
 
+    def sync_for_eviction(self) -> None:
+        """See `file_cache.ActiveFile`; called by another log's worker."""
+        # The OS reports a write error only once, so `sync` must neither overlap this call nor miss its error.
+        with self._syncing:
+            size, file = self.size, self._append_file
+            if file is None or self._eviction_error is not None:
+                return
+            try:
+                file.sync()
+            except OSError as error:
+                self._eviction_error = error
+            else:
+                self._synced_size = max(size, self._synced_size)
+
     def close_append(self) -> None:
         """Stop appending; the last reader's reference closes the file."""
         self._append_file = None
@@ -246,8 +262,11 @@ class Segment:
             if self._synced_size >= size and not always:
                 return
             file = self._fs.open_append(self.path)
-        file.sync()
-        self._synced_size = max(size, self._synced_size)
+        with self._syncing:
+            if self._eviction_error is not None:
+                raise self._eviction_error
+            file.sync()
+            self._synced_size = max(size, self._synced_size)
 
     def mark_synced(self) -> None:
         """The bytes that are there now are on the disk."""

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
+from flyq.host.sim_filesystem import SimFileSystem
 from flyq.storage.file_cache import FileCache, Token
+from flyq.storage.segment import Segment
 
 
 class Active:
@@ -14,6 +18,9 @@ class Active:
     def close_if_clean(self) -> bool:
         self.open = self.open and not self.clean
         return not self.open
+
+    def sync_for_eviction(self) -> None:
+        self.clean = True
 
 
 def test_the_longest_unused_falls_out() -> None:
@@ -51,12 +58,26 @@ def test_more_files_may_be_open_for_appending_than_for_reading() -> None:
     assert [file.open for file in files] == [False, True, True, True] and len(cache) == 3 + 1
 
 
-def test_dirty_files_stay_open_beyond_the_bound() -> None:
+def test_dirty_files_are_flushed_and_closed_beyond_the_bound() -> None:
     cache = FileCache(1)
     files = [Active(i, clean=False) for i in range(3)]
     for file in files:
         cache.opened_for_append(Token(), file)
-    assert all(file.open for file in files) and len(cache) == 3
+    assert [file.open for file in files] == [False, False, True] and len(cache) == 1
+
+
+def test_a_failed_eviction_flush_fails_the_owners_next_sync() -> None:
+    fs, cache = SimFileSystem(), FileCache(1)
+    fs.make_dirs("/log")
+    first, second = (Segment.new_active(fs, cache, "/log", base, ("dense", lambda *_: True)) for base in (0, 1))
+    first.create_file()
+    first.write(b"data")
+    first.grow(4, 1)
+    fs.fail("sync")
+    second.create_file()
+    assert first.is_open
+    with pytest.raises(OSError, match="Input/output error"):
+        first.sync()
 
 
 def test_what_is_forgotten_while_it_is_opened_is_not_kept() -> None:

@@ -157,7 +157,7 @@ def test_a_log_closed_among_many_is_left_out(make: Callable[[int], Flusher], gat
 
 def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int], Flusher]) -> None:
     """Many logs, one sync of the filesystem; a power cut then takes nothing, and their files may be closed."""
-    cache = FileCache(4)
+    cache = FileCache(SYNC_ALL_FROM)
     logs = [real_log(fs, n, cache) for n in range(SYNC_ALL_FROM)]
     hold, entered = threading.Event(), threading.Semaphore(0)
 
@@ -177,8 +177,8 @@ def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int],
     assert [ends.get(timeout=WAIT) for _ in logs] == [1] * SYNC_ALL_FROM
     flusher.close()
     assert fs.counts["write_back"] == 1
-    real_log(fs, 99, cache)  # opening one more closes those that are clean now
-    assert len(cache) <= 8
+    real_log(fs, 99, cache)  # opening one more closes one that is clean now
+    assert len(cache) == 2 * SYNC_ALL_FROM  # cached files and files open for appending
     fs.crash("lose")
     again = StoredLog.open(fs, logs[5].folder, logs[5].identity, TopicConfig(), ManualClock(), recovery=RecoveryPoint())
     assert again.log_end_offset == 1
