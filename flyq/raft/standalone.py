@@ -79,6 +79,7 @@ class StandaloneNode(ClusterNode):
             proposal_seconds=_NO_TIMEOUT_SECONDS,
         )
         self._create = create
+        self._restart_index: int | None = None
 
     async def barrier(self) -> int:
         """See `Consensus.barrier`. Writes nothing: every committed command was proposed here."""
@@ -90,7 +91,8 @@ class StandaloneNode(ClusterNode):
 
     async def take_snapshot(self) -> None:
         """See `Consensus.take_snapshot`."""
-        if self._check_open().waits_for_room:
+        # A restarted engine treats its base as a stored snapshot, and would skip another at that index.
+        while self._check_open().waits_for_room or self._applier.index == self._restart_index:
             await super().barrier()  # restarts the engine if there is space again
         await super().take_snapshot()
 
@@ -135,6 +137,7 @@ class StandaloneNode(ClusterNode):
         self.disk.take_room(size, 0)
         self._writer.resume()
         machine, applied = driver.engine.machine, self._applier.index
+        self._restart_index = applied
         base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # only peers would read the body
         unapplied = machine.entries(applied + 1, machine.commit)
         return self._start_engine(Boot(snapshot=base, entries=unapplied, commit=machine.commit))

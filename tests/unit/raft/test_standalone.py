@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from pysyncobj.dns_resolver import DnsCachingResolver
 
 from flyq.host.clock import ManualClock
 from flyq.host.filesystem import DiskUsage
@@ -222,3 +223,47 @@ async def test_a_member_without_its_term_file_is_recognised_by_a_later_term(fs: 
         await stored(fs)
     with pytest.raises(CorruptState, match=r"term is missing.*if all other brokers"):
         MemberStore(fs, FOLDER, "c", 0).load_member()
+
+
+async def test_a_snapshot_is_written_during_the_first_proposal_after_a_full_disk(fs: SimFileSystem) -> None:
+    write_without_noops(fs)
+    fs.limit_space(0)
+    async with running(fs) as node:
+        fs.limit_space(None)
+        await asyncio.gather(node.propose(b"c"), node.take_snapshot())
+        assert fs.exists(f"{FOLDER}/snapshot")
+    assert await stored(fs) == [b"a", b"b", b"c"]
+
+
+async def test_the_applications_random_sequence_is_unchanged(fs: SimFileSystem) -> None:
+    before = random.getstate()
+    async with running(fs) as node:
+        await node.propose(b"a")
+    assert random.getstate() == before
+
+
+async def test_the_applications_pysyncobj_dns_settings_are_unchanged(
+    fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolver = DnsCachingResolver(cacheTime=1, failCacheTime=2)
+    resolver.setPreferredAddrFamily(None)
+    monkeypatch.setattr("pysyncobj.dns_resolver._g_resolver", resolver)
+    before = vars(resolver).copy()
+    async with running(fs):
+        assert vars(resolver) == before
+
+
+@pytest.mark.parametrize("power_cut", [False, True])
+def test_a_member_is_not_taken_for_standalone_after_a_crash_in_cluster_init(fs: SimFileSystem, power_cut: bool) -> None:
+    for step in range(1, 40):
+        disk = fs.fork(step)
+        disk.crash_at(step)
+        with contextlib.suppress(SimulatedCrash):
+            MemberStore(disk, FOLDER, "c", 0).initialise()
+        disk.crash_at(None)
+        (disk.crash if power_cut else disk.kill)()
+        check_mode(disk, "/data", standalone=False)
+        if not (finished := disk.exists(f"{FOLDER}/marker")):
+            MemberStore(disk, FOLDER, "c", 0).initialise()
+        assert MemberStore(disk, FOLDER, "c", 0).load_member().full
+    assert finished
