@@ -37,7 +37,7 @@ from bench.runner import LEFT_OUT, Progress, run_workload
 from bench.systems import versions_of
 from bench.table import HEAD, NUMBERS, cells, text_table
 from bench.workloads import PROVIDERS
-from flyq.cli.runtime import loop_factory
+from flyq.cli.common.runtime import loop_factory
 
 HERE = Path(__file__).parent
 LATEST = HERE / "results" / "latest.json"

@@ -22,9 +22,9 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.compression import CODEC_NAMES, codec_number
 from flyq.records.header import parse_header
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.key_map import KeyMap, slots_for
-from flyq.storage.log import Log
+from flyq.storage.compaction.key_map import KeyMap, slots_for
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.log.log import Log
 
 
 def filled_log(folder: str, options: argparse.Namespace) -> Log:

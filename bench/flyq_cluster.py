@@ -24,7 +24,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, TopicExists
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import MetadataRequest, MetadataResponse
+from flyq.protocol.messages.core import MetadataRequest, MetadataResponse
 
 _START_SECONDS = 60.0
 _PAUSE = 0.02

@@ -10,8 +10,8 @@ import gc
 import time
 from pathlib import Path
 
-from flyq.metadata.commands import BrokerEndpoint, Command, CreateTopic, RegisterBroker, encode_command
-from flyq.metadata.group_commands import (
+from flyq.metadata.commands.commands import BrokerEndpoint, Command, CreateTopic, RegisterBroker, encode_command
+from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
     CommittedOffset,

@@ -18,15 +18,15 @@ from pathlib import Path
 from typing import Any
 
 from bench.secure_broker import Target, target
-from flyq.client.login import Login
+from flyq.client.cluster.login import Login
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MAX_CONNECTIONS, MAX_PAYLOAD, MIB
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import Kind, pack_frame
-from flyq.protocol.messages import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
-from flyq.security.port_tls import client_tls
+from flyq.protocol.messages.core import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
+from flyq.security.tls.port_tls import client_tls
 
 GREEDY = "greedy"
 """The user of those who have an account."""

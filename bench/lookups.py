@@ -21,10 +21,10 @@ from pathlib import Path
 from bench.flyq_server import FlyqServer
 from bench.payload import value_lists
 from bench.stats import percentile
-from flyq.cli.runtime import loop_factory
+from flyq.cli.common.runtime import loop_factory
 from flyq.client.api import Client, connect
 from flyq.model.errors import FlyqError
-from flyq.protocol.index_messages import OFFSETS_AND_TIMES, IndexInfo
+from flyq.protocol.messages.index import OFFSETS_AND_TIMES, IndexInfo
 
 TOPIC = "orders"
 RECORDS = 1_000

@@ -16,7 +16,14 @@ import time
 from collections.abc import Callable
 
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.metadata.commands import BrokerEndpoint, Command, CreateTopic, FenceBroker, RegisterBroker, encode_command
+from flyq.metadata.commands.commands import (
+    BrokerEndpoint,
+    Command,
+    CreateTopic,
+    FenceBroker,
+    RegisterBroker,
+    encode_command,
+)
 from flyq.metadata.machine import MetadataMachine
 from flyq.raft.standalone import StandaloneNode
 

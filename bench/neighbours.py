@@ -22,7 +22,7 @@ from bench.hostile import ATTACKS, prepare
 from bench.process import memory_mib
 from bench.secure_broker import secure_broker
 from bench.stats import percentile
-from flyq.client.producer import Producer
+from flyq.client.producer.producer import Producer
 
 ROOT = Path(__file__).parents[1]
 RATE = 200.0

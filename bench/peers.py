@@ -23,10 +23,10 @@ import uvloop
 
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.filesystem import Buffer
-from flyq.raft.transport_tls import Address
-from flyq.replica.messages import OK, PartitionAck, PartitionPush, PeerFrame
-from flyq.replica.peer_network import PeerNetwork
-from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
+from flyq.net.peer.tls import Address
+from flyq.replica.core.messages import OK, PartitionAck, PartitionPush, PeerFrame
+from flyq.replica.peers.network import PeerNetwork
+from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
 from tests.support.raft_pki import TestAuthority
 
 CLUSTER = "cluster-1"

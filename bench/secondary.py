@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.flyq_server import FlyqServer
-from flyq.cli.runtime import loop_factory
+from flyq.cli.common.runtime import loop_factory
 from flyq.client.api import Client, connect
 from flyq.model.errors import FlyqError
 

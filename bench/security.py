@@ -23,7 +23,7 @@ from bench.workloads.consume import RECORDS, getmany
 from bench.workloads.produce import send_many
 from bench.workloads.topics import fill, new_topic
 from flyq.client.api import Client, connect
-from flyq.client.login import Login
+from flyq.client.cluster.login import Login
 from flyq.model.security import Acl, Operation, ResourceKind
 
 SHAPE = SHAPES["1KiB"]

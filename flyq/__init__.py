@@ -8,19 +8,21 @@ Names are imported on first use, so that `import flyq` costs next to nothing.
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from flyq._aliases import AliasImporter
 from flyq.version import __version__
 
 if TYPE_CHECKING:
     from flyq import sync as sync
     from flyq.client.api import connect as connect
     from flyq.client.listener import RebalanceListener as RebalanceListener
+    from flyq.client.producer.results import SendResults as SendResults
     from flyq.client.records import ConsumerRecord as ConsumerRecord
     from flyq.client.records import OffsetAndMetadata as OffsetAndMetadata
     from flyq.client.records import RecordMetadata as RecordMetadata
-    from flyq.client.results import SendResults as SendResults
     from flyq.client.retry import Retry as Retry
     from flyq.model.errors import FlyqError as FlyqError
     from flyq.model.ids import TopicPartition as TopicPartition
@@ -32,7 +34,7 @@ _HOMES = {
     "ConsumerRecord": "flyq.client.records",
     "OffsetAndMetadata": "flyq.client.records",
     "RecordMetadata": "flyq.client.records",
-    "SendResults": "flyq.client.results",
+    "SendResults": "flyq.client.producer.results",
     "RebalanceListener": "flyq.client.listener",
     "Retry": "flyq.client.retry",
     "FlyqError": "flyq.model.errors",
@@ -42,6 +44,8 @@ _HOMES = {
 }
 
 __all__ = [*_HOMES, "__version__", "sync"]
+
+sys.meta_path.append(AliasImporter())
 
 
 def __getattr__(name: str) -> Any:

@@ -10,11 +10,11 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from bench.micro.material import NOW
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.active_index import ActiveIndex
-from flyq.storage.file_cache import FileCache
-from flyq.storage.index_strategy import index_choice
-from flyq.storage.sealed_index import SealedIndex
-from flyq.storage.segment import Segment
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.segment.active_index import ActiveIndex
+from flyq.storage.segment.index_strategy import index_choice
+from flyq.storage.segment.sealed_index import SealedIndex
+from flyq.storage.segment.segment import Segment
 
 BATCHES, BATCH_BYTES, RECORDS = 8_192, 16_384, 16
 """128 MiB; a record each ms."""

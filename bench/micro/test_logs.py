@@ -14,9 +14,9 @@ from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader, iter_headers
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
-from flyq.storage.log_types import ReadResult, RecoveryPoint
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import ReadResult, RecoveryPoint
+from flyq.storage.log.log import Log
 
 IDENTITY = PartitionIdentity("cluster", 7, "orders", 0)
 MIB = 1 << 20

@@ -6,7 +6,7 @@ import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages import (
+from flyq.protocol.messages.core import (
     FetchPartition,
     FetchRequest,
     FetchResponse,

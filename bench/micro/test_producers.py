@@ -7,8 +7,8 @@ from pytest_benchmark.fixture import BenchmarkFixture
 
 from bench.micro.material import PLAIN, batch_of
 from flyq.records.header import BatchHeader, parse_header
-from flyq.storage.producer_check import judge
-from flyq.storage.producer_state import WINDOW, ProducerTable
+from flyq.storage.producers.sequence_check import judge
+from flyq.storage.producers.state import WINDOW, ProducerTable
 
 PRODUCERS = 1000
 

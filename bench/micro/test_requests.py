@@ -13,7 +13,7 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from bench.micro.material import PLAIN, batch_of
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
-from flyq.cli.runtime import loop_factory
+from flyq.cli.common.runtime import loop_factory
 from flyq.client.api import connect
 from flyq.host.filesystem import Buffer
 from flyq.net.server import ServerConnection
@@ -22,7 +22,7 @@ from flyq.protocol.apis import Api
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.frame import Kind, pack_frame
-from flyq.protocol.messages import (
+from flyq.protocol.messages.core import (
     ApiVersionsRequest,
     FetchPartition,
     FetchRequest,

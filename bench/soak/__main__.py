@@ -24,7 +24,7 @@ from bench.machine import describe_machine, describe_versions
 from bench.soak.page import write_page
 from bench.soak.results import LATEST, Results
 from bench.soak.run import Plan, Soak, say
-from flyq.cli.runtime import run_async
+from flyq.cli.common.runtime import run_async
 
 
 def arguments() -> argparse.ArgumentParser:

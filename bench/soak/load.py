@@ -20,10 +20,10 @@ import msgspec
 import flyq
 from bench.payload import SHAPES, value_lists
 from bench.soak.numbers import Account, numbered
-from flyq.cli.runtime import run_async
+from flyq.cli.common.runtime import run_async
 from flyq.client.api import Client
-from flyq.client.consumer import Consumer
-from flyq.client.producer import Producer
+from flyq.client.consumer.consumer import Consumer
+from flyq.client.producer.producer import Producer
 from flyq.host.process import freed_bytes
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from bench.soak.numbers import Account, numbered
 from bench.stats import percentile
 from flyq.client.api import Client
-from flyq.client.consumer import Consumer
+from flyq.client.consumer.consumer import Consumer
 from flyq.model.ids import TopicPartition
 
 TOPIC = "soak-latency"

@@ -29,7 +29,7 @@ from flyq.net.client import UPGRADE_PATH, UPGRADE_PROTOCOL
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages import ProducePartition, ProduceRequest
+from flyq.protocol.messages.core import ProducePartition, ProduceRequest
 from flyq.records.builder import encode_batch
 
 SHAPES = (Shape("16KiB", 1016, 16), Shape("1MiB", 1024, 1000))

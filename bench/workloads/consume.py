@@ -27,7 +27,7 @@ from bench.runner import Case, Provider
 from bench.stats import throughput
 from bench.workloads.topics import Topic, fill, new_topic
 from flyq.client.api import connect
-from flyq.client.consumer import Consumer
+from flyq.client.consumer.consumer import Consumer
 from flyq.client.records import ConsumerRecord
 
 RECORDS = {"100B": 1_000_000, "1KiB": 500_000, "16KiB": 48_000}

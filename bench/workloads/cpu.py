@@ -24,7 +24,7 @@ from bench.workloads.topics import DURABILITY_POLICIES, new_topic
 from flyq.client.api import connect
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import (
+from flyq.protocol.messages.core import (
     Message,
     MetadataRequest,
     MetadataResponse,

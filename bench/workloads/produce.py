@@ -22,7 +22,7 @@ from bench.runner import Case, Provider
 from bench.stats import throughput
 from bench.workloads.topics import DURABILITY_POLICIES, Topic, new_topic
 from flyq.client.api import connect
-from flyq.client.producer import Producer
+from flyq.client.producer.producer import Producer
 from flyq.model.errors import BufferFull, FlyqError
 
 CONCURRENCY = 50

@@ -30,9 +30,9 @@ from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.ids import TopicPartition
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.identity import read_identity
-from flyq.storage.log import Log
-from flyq.storage.log_types import RecoveryPoint
+from flyq.storage.files.identity import read_identity
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log.log import Log
 
 TOPIC = "recovery"
 _MARGIN = 1 << 20

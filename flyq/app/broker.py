@@ -26,13 +26,13 @@ from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError
-from flyq.protocol.broker_messages import CertificateInfo
-from flyq.replica.compactor import CompactionSettings
-from flyq.replica.indexer import IndexerSettings
-from flyq.replica.scrubber import ScrubSettings
-from flyq.replica.surroundings import Limits
-from flyq.security.isolation import ValidationSettings
-from flyq.security.principal_rules import parse_rule
+from flyq.protocol.messages.broker import CertificateInfo
+from flyq.replica.core.state import Limits
+from flyq.replica.maintenance.compactor import CompactionSettings
+from flyq.replica.maintenance.indexer import IndexerSettings
+from flyq.replica.maintenance.scrubber import ScrubSettings
+from flyq.security.authn.principal_rules import parse_rule
+from flyq.security.validation.isolation import ValidationSettings
 
 _log = logging.getLogger("flyq.broker")
 

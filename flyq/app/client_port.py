@@ -18,8 +18,8 @@ from flyq.app.peers import PeerCertificateCheck, read_tls_files
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ConfigError
-from flyq.protocol.broker_messages import CertificateInfo
-from flyq.security.port_tls import PortFiles, PortTls, load_port_tls
+from flyq.protocol.messages.broker import CertificateInfo
+from flyq.security.tls.port_tls import PortFiles, PortTls, load_port_tls
 
 _log = logging.getLogger("flyq.broker")
 
@@ -74,7 +74,7 @@ class ClientPortTls:
             await asyncio.to_thread(self.look)
 
     def _load(self, certificate: bytes) -> tuple[PortTls, CertificateInfo]:
-        from flyq.security.certificates import validity
+        from flyq.security.tls.certificates import validity
 
         try:
             subject, end = validity(certificate)

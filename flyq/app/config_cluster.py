@@ -11,7 +11,7 @@ from flyq.app.config_values import is_loopback
 from flyq.model.addresses import parse_address
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.limits import MAX_NODE_ID
-from flyq.security.identity import Identity, parse_identity
+from flyq.security.tls.identity import Identity, parse_identity
 
 PEER_PORT = 7172
 RAFT_PORT = 7173

@@ -17,7 +17,7 @@ from flyq.model.config_input import rewrite_value
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, field_name
 from flyq.model.units import parse_duration_ms, parse_size
-from flyq.security.principal_rules import parse_rule
+from flyq.security.authn.principal_rules import parse_rule
 
 Parser = Callable[[object], Any]
 _HOST_NAME = re.compile(r"(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
@@ -147,7 +147,7 @@ def boolean(value: object) -> bool:
 
 
 def certificate_rules(value: object) -> tuple[str, ...]:
-    """A list of rules, or text with commas between them; see `flyq.security.principal_rules`."""
+    """A list of rules, or text with commas between them; see `flyq.security.authn.principal_rules`."""
     if isinstance(value, str):
         value = [part for part in (part.strip() for part in value.split(",")) if part]
     if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):

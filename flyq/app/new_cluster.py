@@ -24,11 +24,11 @@ from flyq.app.config_values import host_names, is_loopback
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import write_private
 from flyq.model.errors import FlyqError, StorageFailed, UsageError
-from flyq.raft.member_store import MemberStore
-from flyq.security.certificates import KeyPair, create_authority, issue_node
-from flyq.security.identity import Identity
-from flyq.security.scram import SALT_BYTES, make_credential
-from flyq.security.verifier import write_verifier
+from flyq.raft.store.member_store import MemberStore
+from flyq.security.authn.scram import SALT_BYTES, make_credential
+from flyq.security.authn.verifier import write_verifier
+from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
+from flyq.security.tls.identity import Identity
 
 FIRST_USER = "admin"
 _STAGE = ".new-cluster"

@@ -9,17 +9,17 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from flyq.app.config import BrokerConfig
-from flyq.broker.clustered import ClusterParts
+from flyq.broker.cluster.clustered import ClusterParts
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
-from flyq.metadata.commands import BrokerEndpoint
+from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MIB
-from flyq.protocol.broker_messages import CertificateInfo
-from flyq.raft.transport_tls import Address, TlsTransport
-from flyq.replica.peer_network import PeerNetwork
-from flyq.security.identity import Identity
-from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, verify_handshake
+from flyq.net.peer.tls import Address, TlsTransport
+from flyq.protocol.messages.broker import CertificateInfo
+from flyq.replica.peers.network import PeerNetwork
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, verify_handshake
 
 _log = logging.getLogger("flyq.broker")
 
@@ -131,7 +131,7 @@ def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
 
 def _certificates(config: BrokerConfig, fs: FileSystem) -> tuple[CertificateInfo, ...]:
     """What the broker tells of those that it uses."""
-    from flyq.security.certificates import validity
+    from flyq.security.tls.certificates import validity
 
     found = []
     for use, path in (("peer", config.peer.certificate), ("authority", config.peer.authority)):
@@ -141,7 +141,7 @@ def _certificates(config: BrokerConfig, fs: FileSystem) -> tuple[CertificateInfo
 
 
 def _tls(config: BrokerConfig, identity: Identity, fs: FileSystem, clock: Clock) -> PeerTls:
-    from flyq.security.certificates import check_certificate
+    from flyq.security.tls.certificates import check_certificate
 
     peer = config.peer
     tls = load_peer_tls(PeerTlsFiles(peer.authority, peer.certificate, peer.key))

@@ -16,41 +16,41 @@ import logging
 from collections.abc import Awaitable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 
-from flyq.broker.about import DescribeBrokerHandler
-from flyq.broker.all_partitions import AllPartitions
-from flyq.broker.clustered import ClusterControlPlane, ClusterParts
-from flyq.broker.first_user import admit_first_user
-from flyq.broker.folder_lock import lock_with_room
-from flyq.broker.footing import ControlPlane, ControlPlaneContext, StandaloneControlPlane
-from flyq.broker.groups import Groups
-from flyq.broker.guards import Guards
-from flyq.broker.handlers.authenticate import AuthenticateHandler
-from flyq.broker.health import HealthFacts, not_healthy, warnings
-from flyq.broker.history import History
-from flyq.broker.monitoring import observe
-from flyq.broker.observation import Observation
-from flyq.broker.pipeline import Pipeline
-from flyq.broker.recent_events import RecentEvents
-from flyq.broker.rollback_check import rollback_check
-from flyq.broker.services import Services
-from flyq.broker.serving_wait import ServingWait
+from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
+from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, StandaloneControlPlane
+from flyq.broker.cluster.first_user import admit_first_user
+from flyq.broker.cluster.rollback_check import rollback_check
+from flyq.broker.directory_lock import lock_with_room
+from flyq.broker.groups.manager import Groups
+from flyq.broker.monitoring.describe_broker import DescribeBrokerHandler
+from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
+from flyq.broker.monitoring.history import History
+from flyq.broker.monitoring.monitoring import observe
+from flyq.broker.monitoring.observation import Observation
+from flyq.broker.monitoring.recent_events import RecentEvents
+from flyq.broker.native.handlers.authenticate import AuthenticateHandler
+from flyq.broker.native.pipeline import Pipeline
+from flyq.broker.services.all_partitions import AllPartitions
+from flyq.broker.services.interfaces import Services
+from flyq.broker.services.security import Guards
+from flyq.broker.services.serving_wait import ServingWait
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
-from flyq.metadata.commands import BrokerEndpoint
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.commands import BrokerEndpoint
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.apis import AUTHENTICATE, DESCRIBE_BROKER, DESCRIBE_HISTORY, Api
 from flyq.protocol.request import Handler, Reply, Request, Stages
-from flyq.raft.store import check_mode
+from flyq.raft.store.store import check_mode
+from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
-from flyq.replica.peer_calls import Method
-from flyq.replica.secondary import SecondaryIndexes
-from flyq.storage.data_folder import translated
-from flyq.storage.disk_room import DiskRoom
+from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.disk_reserve import DiskRoom
 from flyq.storage.manager import LogManager
 from flyq.telemetry.metrics import Metrics
 

@@ -7,13 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MIB
-from flyq.protocol.broker_messages import CertificateInfo
-from flyq.replica.compactor import DEFAULTS, CompactionSettings
-from flyq.replica.indexer import INDEXER_DEFAULTS, IndexerSettings
-from flyq.replica.scrubber import SCRUB_DEFAULTS, ScrubSettings
-from flyq.replica.surroundings import Limits
-from flyq.security.isolation import NO_FILES, ValidationSettings
-from flyq.security.principal_rules import PrincipalRule
+from flyq.protocol.messages.broker import CertificateInfo
+from flyq.replica.core.state import Limits
+from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings
+from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings
+from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, ScrubSettings
+from flyq.security.authn.principal_rules import PrincipalRule
+from flyq.security.validation.isolation import NO_FILES, ValidationSettings
 
 
 class BrokerSettings(msgspec.Struct, frozen=True):

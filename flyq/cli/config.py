@@ -8,8 +8,8 @@ import click
 
 from flyq.app.config import KEYS, SECRETS, load_config, load_settings
 from flyq.app.tls_check import check_tls_files
-from flyq.cli.options import config_file_option, format_option
-from flyq.cli.output import Column, emit, note
+from flyq.cli.common.options import config_file_option, format_option
+from flyq.cli.common.output import Column, emit, note
 from flyq.cli.root import EXIT_CODES
 
 

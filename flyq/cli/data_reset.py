@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ReadOnlyFolder, UsageError
-from flyq.storage.directory_names import PARTITION_NAME, TEMPORARY_NAME
-from flyq.storage.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
-from flyq.storage.quarantine import QUARANTINE
+from flyq.storage.datadir.directory_names import PARTITION_NAME, TEMPORARY_NAME
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
+from flyq.storage.datadir.quarantine import QUARANTINE
 
 MARK = "flyq.meta"
 LOCK = ".lock"

@@ -18,10 +18,10 @@ from flyq.app.config import (
     StorageSection,
     TelemetrySection,
 )
+from flyq.cli.common.options import confirm, yes_option
+from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.data_reset import empty_data_folder, entries_to_remove
-from flyq.cli.options import confirm, yes_option
 from flyq.cli.root import EXIT_CODES
-from flyq.cli.runtime import Target, run_async
 from flyq.cli.serving import broker_of_this_process, serve_until_stopped
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.temporary import temporary_folder

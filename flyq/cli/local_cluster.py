@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from flyq.app.new_cluster import make_plan, write_cluster
-from flyq.cli.demo_cluster import DemoCluster
+from flyq.cli.demo.cluster import DemoCluster
 from flyq.host.child import Child, last_lines
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.os_filesystem import OsFileSystem

@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.consume import find_partitions
-from flyq.cli.exit_codes import OK
-from flyq.cli.options import format_option, progress_option, target_options
-from flyq.cli.output import Column, emit
-from flyq.cli.produce import ensure_topic
-from flyq.cli.progress import Progress
+from flyq.cli.common.exit_codes import OK
+from flyq.cli.common.options import format_option, progress_option, target_options
+from flyq.cli.common.output import Column, emit
+from flyq.cli.common.progress import Progress
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.consume.command import find_partitions
+from flyq.cli.produce.command import ensure_topic
 from flyq.cli.root import EXIT_CODES
-from flyq.cli.runtime import Target, run_async
 from flyq.model.errors import RequestTimedOut
 from flyq.model.limits import MIB
 from flyq.records.compression import CODEC_NAMES
 
 if TYPE_CHECKING:
-    from flyq.client.consumer import Consumer
-    from flyq.client.producer import Producer
+    from flyq.client.consumer.consumer import Consumer
+    from flyq.client.producer.producer import Producer
     from flyq.model.ids import TopicPartition
 
 _AT_ONCE = 4

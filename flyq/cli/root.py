@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from flyq.cli.exit_codes import FAILED, INTERRUPTED, MEANINGS, OK, USAGE, exit_code_of
-from flyq.cli.lazy import LazyGroup
+from flyq.cli.common.exit_codes import FAILED, INTERRUPTED, MEANINGS, OK, USAGE, exit_code_of
+from flyq.cli.common.lazy import LazyGroup
 from flyq.model.errors import FlyqError
 from flyq.model.names import terminal_text
 from flyq.version import __version__
@@ -19,14 +19,14 @@ from flyq.version import __version__
 COMMANDS = {
     "dev": ("flyq.cli.dev:dev", "Start a broker on this machine, ready in a moment."),
     "serve": ("flyq.cli.serve:serve", "Start a broker with a configuration file."),
-    "produce": ("flyq.cli.produce:produce", "Write records to a topic."),
-    "consume": ("flyq.cli.consume:consume", "Read records of topics."),
-    "tail": ("flyq.cli.tail:tail", "Print the last records of topics, and those that come."),
-    "top": ("flyq.cli.top:top", "Watch leaders, throughput and lag."),
-    "doctor": ("flyq.cli.doctor:doctor", "Find what is wrong with a cluster, and what to do about it."),
-    "exporter": ("flyq.cli.exporter:exporter", "Serve lag and health of a cluster to Prometheus."),
-    "admin": ("flyq.cli.admin:admin", "Look at and change topics, partitions, brokers, the cluster."),
-    "log": ("flyq.cli.log:log", "Look at and repair segment files, offline."),
+    "produce": ("flyq.cli.produce.command:produce", "Write records to a topic."),
+    "consume": ("flyq.cli.consume.command:consume", "Read records of topics."),
+    "tail": ("flyq.cli.consume.tail:tail", "Print the last records of topics, and those that come."),
+    "top": ("flyq.cli.top.command:top", "Watch leaders, throughput and lag."),
+    "doctor": ("flyq.cli.doctor.command:doctor", "Find what is wrong with a cluster, and what to do about it."),
+    "exporter": ("flyq.cli.exporter.command:exporter", "Serve lag and health of a cluster to Prometheus."),
+    "admin": ("flyq.cli.admin.command:admin", "Look at and change topics, partitions, brokers, the cluster."),
+    "log": ("flyq.cli.log.command:log", "Look at and repair segment files, offline."),
     "config": ("flyq.cli.config:config", "Show and check the configuration."),
     "perf": ("flyq.cli.perf:perf", "Measure how fast this machine produces and consumes."),
     "completion": ("flyq.cli.completion:completion", "Print the completion script of a shell."),

@@ -8,9 +8,9 @@ import click
 
 from flyq.app.config import BrokerConfig, load_config
 from flyq.app.tls_check import check_tls_files
-from flyq.cli.output import note
+from flyq.cli.common.output import note
+from flyq.cli.common.runtime import run_async
 from flyq.cli.root import EXIT_CODES
-from flyq.cli.runtime import run_async
 from flyq.cli.serving import broker_of_this_process, serve_until_stopped
 
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.output import note
+from flyq.cli.common.output import note
 from flyq.host.process import raise_open_files_limit
 from flyq.model.errors import BrokerUnreachable, FlyqError
 

@@ -9,18 +9,18 @@ from ssl import SSLContext
 from types import TracebackType
 from typing import Any
 
-from flyq.client.admin import Admin
-from flyq.client.bootstrap import Address, parse_bootstrap
-from flyq.client.cluster import Cluster
-from flyq.client.connection import Connection, Connector
-from flyq.client.consumer import Consumer
+from flyq.client.admin.admin import Admin
+from flyq.client.cluster.bootstrap import Address, parse_bootstrap
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection, Connector
+from flyq.client.cluster.login import Login, open_connection
+from flyq.client.cluster.login_backoff import LoginPauses
+from flyq.client.consumer.consumer import Consumer
+from flyq.client.consumer.lookup import look_up, wanted
 from flyq.client.events import Notifier, OnState
-from flyq.client.group_consumer import GroupConsumer
-from flyq.client.heartbeats import Heartbeats
-from flyq.client.login import Login, open_connection
-from flyq.client.login_pauses import LoginPauses
-from flyq.client.lookup import look_up, wanted
-from flyq.client.producer import Producer
+from flyq.client.group.consumer import GroupConsumer
+from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.producer.producer import Producer
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import (
     DEFAULT_REQUEST_BYTES,
@@ -35,7 +35,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
-from flyq.security.port_tls import client_tls
+from flyq.security.tls.port_tls import client_tls
 
 
 class Client:

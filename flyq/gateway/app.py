@@ -11,19 +11,19 @@ from functools import partial
 import msgspec
 from aiohttp import web, web_app
 
-from flyq.broker import health
-from flyq.broker.health import FactsSource
-from flyq.gateway.answers import error_answer, json_answer
+from flyq.broker.monitoring import health
+from flyq.broker.monitoring.health import FactsSource
 from flyq.gateway.assets import PAGES, Assets
-from flyq.gateway.live import Live
+from flyq.gateway.authenticator import Who
 from flyq.gateway.login import LoginPage, wants_page
-from flyq.gateway.metered import metered
 from flyq.gateway.origin import allowed_names, refusal
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
-from flyq.gateway.rest import Rest
-from flyq.gateway.unread import affordable
+from flyq.gateway.quotas import metered
+from flyq.gateway.responses import error_answer, json_answer
+from flyq.gateway.rest.live import Live
+from flyq.gateway.rest.topics import Rest
+from flyq.gateway.slow_readers import affordable
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
-from flyq.gateway.who import Who
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.descriptors import descriptor_budget
 from flyq.model.errors import (
@@ -38,9 +38,9 @@ from flyq.model.limits import KIB
 from flyq.net.closing import close_port
 from flyq.net.listen import listen_addresses
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.tls_door import TlsDoor, Welcome, open_door
-from flyq.security.logins import Logins
-from flyq.security.port_tls import PortTls
+from flyq.net.tls_acceptor import TlsDoor, Welcome, open_door
+from flyq.security.authn.logins import Logins
+from flyq.security.tls.port_tls import PortTls
 from flyq.telemetry.exposition import CONTENT_TYPE, Snapshot
 from flyq.telemetry.metrics import Metrics, one, reading
 from flyq.version import __version__

@@ -9,11 +9,11 @@ import html
 
 from aiohttp import web
 
+from flyq.gateway.authenticator import COOKIE
 from flyq.gateway.upgrade import address_of
-from flyq.gateway.who import COOKIE
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, InvalidRequest
 from flyq.model.limits import KIB
-from flyq.security.logins import PAGE_SECONDS, Logins
+from flyq.security.authn.logins import PAGE_SECONDS, Logins
 
 _POLICY = ("default-src 'none'", "style-src 'unsafe-inline'", "form-action 'self'", "frame-ancestors 'none'")
 _HEADERS = {

@@ -17,8 +17,8 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
-from flyq.gateway.answers import error_answer, error_body
-from flyq.gateway.unread import UnreadAnswer
+from flyq.gateway.responses import error_answer, error_body
+from flyq.gateway.slow_readers import UnreadAnswer
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotUpgraded
 from flyq.model.limits import HELLO_TIMEOUT_MS, KIB, MAX_CONNECTIONS
 from flyq.model.session import Session

@@ -13,9 +13,9 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
-from flyq.gateway.answers import error_answer
 from flyq.gateway.origin import split_host
 from flyq.gateway.protocol import GatewayProtocol
+from flyq.gateway.responses import error_answer
 from flyq.model.errors import NotUpgraded
 from flyq.model.session import Session
 from flyq.net.registry import ConnectionRegistry

@@ -10,13 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 
 from flyq.groups.assignors import ASSIGNORS, Assignment, Candidate
 from flyq.groups.members import AGAIN_SECONDS, Live
-from flyq.metadata.group_commands import SetMember
-from flyq.metadata.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
-from flyq.metadata.group_image import GroupState, MemberState, PartitionKey
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.group_commands import SetMember
+from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
+from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
-from flyq.protocol.group_messages import ASSIGNED, ASSIGNING, AWAITING_RELEASE
+from flyq.protocol.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
 
 GATHER_SECONDS = 0.05
 """Changes of members are gathered for so long before the target is computed anew."""

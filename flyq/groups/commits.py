@@ -13,8 +13,8 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.groups.members import Token
-from flyq.metadata.command_types import MAX_ID
-from flyq.metadata.group_commands import Commit, CommitOffsets
+from flyq.metadata.commands.field_types import MAX_ID
+from flyq.metadata.commands.group_commands import Commit, CommitOffsets
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown, error_from_code
 from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 

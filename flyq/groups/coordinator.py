@@ -12,12 +12,12 @@ from heapq import heappop
 from flyq.groups.active import ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.coordinator_core import CoordinatorCore
+from flyq.groups.join_limiter import Storms
 from flyq.groups.members import AGAIN_SECONDS, NEVER, Joining, Live, Moment, Propose, Token
-from flyq.groups.storms import Storms
-from flyq.metadata.group_commands import JoinGroup
-from flyq.metadata.group_configs import MAX_MEMBERS, SESSION_MS, number_of
-from flyq.metadata.group_image import MemberState
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.group_commands import JoinGroup
+from flyq.metadata.image.group_configs import MAX_MEMBERS, SESSION_MS, number_of
+from flyq.metadata.image.group_image import MemberState
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     BrokerBusy,
     FencedMember,
@@ -30,7 +30,7 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.names import check_topic_name
-from flyq.protocol.group_messages import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.protocol.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
 
 MOST_JOINING = 10_000
 """Members of all groups that metadata does not show yet."""

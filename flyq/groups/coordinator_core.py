@@ -18,13 +18,13 @@ from flyq.groups.members import (
     Propose,
     Token,
 )
-from flyq.metadata.group_commands import RemoveMember
-from flyq.metadata.group_configs import HEARTBEAT_MS, number_of
-from flyq.metadata.group_delta import GroupsDelta
-from flyq.metadata.group_image import GroupState, MemberState
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.group_commands import RemoveMember
+from flyq.metadata.image.group_configs import HEARTBEAT_MS, number_of
+from flyq.metadata.image.group_delta import GroupsDelta
+from flyq.metadata.image.group_image import GroupState, MemberState
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedMember, FlyqError, LeaseExpired, NotCoordinator
-from flyq.protocol.group_messages import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 Id = tuple[bytes, bytes]
 """(group, member)"""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.metadata.group_commands import ExpireOffsets
-from flyq.metadata.group_configs import NUMBERS, RETENTION_MS
-from flyq.metadata.group_image import GroupState, OffsetsPartition
+from flyq.metadata.commands.group_commands import ExpireOffsets
+from flyq.metadata.image.group_configs import NUMBERS, RETENTION_MS
+from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 
 TOMBSTONE_MS = 24 * 3_600_000

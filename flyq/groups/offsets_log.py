@@ -11,8 +11,8 @@ from enum import Enum
 from itertools import pairwise
 
 from flyq.groups.offset_records import encode_key, encode_value, encode_written
-from flyq.metadata.group_image import OffsetEntry, OffsetsPartition
-from flyq.metadata.group_records import GroupsChanged
+from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
+from flyq.metadata.image.group_records import GroupsChanged
 from flyq.records.builder import encode_batch, hole_batch
 
 MOST_RECORDS = 1_000

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import msgspec
 
-from flyq.metadata.commands import decode_command
-from flyq.metadata.controller import handle
-from flyq.metadata.image import MetadataImage, TopicState
-from flyq.metadata.records import Record, TopicDeleted
-from flyq.metadata.replay import replay_all
-from flyq.metadata.reply import Reply, refusal
-from flyq.metadata.snapshot import decode_image, encode_image
+from flyq.metadata.commands.commands import decode_command
+from flyq.metadata.commands.reply import Reply, refusal
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.records import Record, TopicDeleted
+from flyq.metadata.image.replay import replay_all
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, MalformedCbor
 
 

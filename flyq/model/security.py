@@ -140,7 +140,7 @@ LEAST_QUOTAS: Mapping[str, int] = MappingProxyType(
 
 class SecurityView(msgspec.Struct, frozen=True, dict=True):
     """All of it, immutable. `index` is the command that changed it last: what is derived from a view is good as long as
-    that stays. `secret`: random, of the cluster; see `flyq.security.scram`."""
+    that stays. `secret`: random, of the cluster; see `flyq.security.authn.scram`."""
 
     enabled: bool = False
     secret: bytes = b""

@@ -31,7 +31,7 @@ from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_answer, decode_error, encode_message, error_of
 from flyq.protocol.frame import Kind
-from flyq.protocol.messages import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
+from flyq.protocol.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.version import __version__
 
 UPGRADE_PATH = "/v1/binary"

@@ -9,7 +9,7 @@ from typing import Protocol
 from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, FlyqError, NotAuthorized
 from flyq.model.session import Session
-from flyq.net.toll import Meter, Payer
+from flyq.net.throttle import Meter, Payer
 from flyq.protocol.apis import Api
 from flyq.protocol.assembler import FrameAssembler
 from flyq.protocol.budget import ByteBudget
@@ -51,7 +51,7 @@ class Watched(Holder, Protocol):
 
 
 class Gate(Protocol):
-    """Who has to say who it is, and whose login is over; `flyq.security.logins.Logins` is the real one."""
+    """Who has to say who it is, and whose login is over; `flyq.security.authn.logins.Logins` is the real one."""
 
     def asks(self) -> bool:
         """Must everybody log in?"""

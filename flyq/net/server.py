@@ -19,16 +19,16 @@ from flyq.model import limits
 from flyq.model.errors import BrokerShuttingDown, FlyqError, MalformedFrame, QuotaExceeded
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
+from flyq.net.eager_future import Prompt, outcome
 from flyq.net.outbox import Outbox
-from flyq.net.prompt import Prompt, outcome
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.toll import Toll
+from flyq.net.throttle import Toll
 from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.budget import RECEIVE_BUFFER
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_message
 from flyq.protocol.frame import FrameHeader, Kind, pack_frame
-from flyq.protocol.messages import Message
+from flyq.protocol.messages.core import Message
 from flyq.protocol.request import Peer, Reply, Request, Stages
 
 _log = logging.getLogger("flyq.net")

@@ -5,19 +5,19 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from flyq.model.errors import UnknownApi, UnsupportedVersion
-from flyq.protocol import authenticate_messages as a
-from flyq.protocol import broker_messages as b
-from flyq.protocol import cluster_messages as c
-from flyq.protocol import compaction_messages as k
-from flyq.protocol import group_messages as g
-from flyq.protocol import history_messages as h
-from flyq.protocol import index_messages as i
-from flyq.protocol import log_messages as lm
-from flyq.protocol import lookup_messages as lk
-from flyq.protocol import messages as m
-from flyq.protocol import offset_messages as o
-from flyq.protocol import producer_messages as p
-from flyq.protocol import security_messages as s
+from flyq.protocol.messages import authenticate as a
+from flyq.protocol.messages import broker as b
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages import compaction as k
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import group as g
+from flyq.protocol.messages import history as h
+from flyq.protocol.messages import index as i
+from flyq.protocol.messages import log as lm
+from flyq.protocol.messages import lookup as lk
+from flyq.protocol.messages import offset as o
+from flyq.protocol.messages import producer as p
+from flyq.protocol.messages import security as s
 
 
 class Api(NamedTuple):

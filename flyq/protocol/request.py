@@ -13,7 +13,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.security import ANONYMOUS, Operation
 from flyq.model.session import Session
 from flyq.protocol.apis import Api
-from flyq.protocol.messages import Message
+from flyq.protocol.messages.core import Message
 
 
 class Peer(msgspec.Struct):

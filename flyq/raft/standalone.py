@@ -12,13 +12,13 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import OutcomeUnknown, StorageFull
 from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_PENDING_PROPOSAL_BYTES
-from flyq.raft.cluster import ClusterNode
-from flyq.raft.cluster_driver import Driver
-from flyq.raft.cluster_writer import ClusterWriter
+from flyq.net.peer.transport import Receiver
+from flyq.raft.driver import Driver
+from flyq.raft.interfaces import FailureCallback, StateMachine
 from flyq.raft.machine_types import Boot, NoteCommit, RaftConfig, SnapshotData, Step, StepDone, StoreTerm
-from flyq.raft.seam import FailureCallback, StateMachine
-from flyq.raft.store import STANDALONE_TERM, StandaloneStore
-from flyq.raft.transport import Receiver
+from flyq.raft.node import ClusterNode
+from flyq.raft.store.store import STANDALONE_TERM, StandaloneStore
+from flyq.raft.writer import ClusterWriter
 
 _NO_TIMEOUT_SECONDS = 1e10
 

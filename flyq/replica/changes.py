@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from flyq.metadata.delta import Delta, joined
+from flyq.metadata.image.delta import Delta, joined
 from flyq.model.errors import FlyqError, StorageFailed
 
 _log = logging.getLogger("flyq.replica")

@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFull
-from flyq.storage.disk_room import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskRoom
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NoReturn
 
-from flyq.metadata.image import MetadataImage
-from flyq.metadata.leaderless import why_leaderless
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.leaderless import why_leaderless
 from flyq.model.errors import (
     BrokerShuttingDown,
     FlyqError,

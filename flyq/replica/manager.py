@@ -15,9 +15,9 @@ from types import MappingProxyType
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
-from flyq.metadata.commands import Command
-from flyq.metadata.delta import Delta
-from flyq.metadata.image import MetadataImage, TopicState
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.image.delta import Delta
+from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.errors import (
     BrokerShuttingDown,
     FlyqError,
@@ -29,29 +29,29 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.changes import Changes
-from flyq.replica.compactor import DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.context import ReplicaContext
+from flyq.replica.core.leader import Leader
+from flyq.replica.core.lease import EndlessLease, Lease
+from flyq.replica.core.messages import PeerFrame
+from flyq.replica.core.state import Limits, Surroundings
 from flyq.replica.directory import PartitionDirectory
-from flyq.replica.folders import NOTHING_WHOLE, Folders, halves
-from flyq.replica.housekeeping import HOUSEKEEPING_SECONDS, keep_house, look_after
-from flyq.replica.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
-from flyq.replica.last_words import flush_rest, nothing_is_certain, say_what_may_be_lost
-from flyq.replica.leader import Leader
-from flyq.replica.lease import EndlessLease, Lease
-from flyq.replica.messages import PeerFrame
+from flyq.replica.disk_failure import flush_rest, nothing_is_certain, say_what_may_be_lost
+from flyq.replica.driver import FrameSender, ReplicaShell
+from flyq.replica.log_directories import NOTHING_WHOLE, Folders, halves
+from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Compactor
+from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, keep_house, look_after
+from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
+from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
 from flyq.replica.opening import damage_of, tell, why_offline
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import reconcile
-from flyq.replica.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
-from flyq.replica.shell import FrameSender, ReplicaShell
-from flyq.replica.surroundings import Limits, Surroundings
-from flyq.storage.disk_room import DiskRoom
-from flyq.storage.failures import is_disk_failure
+from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.open_report import OpenReport, Wanted
+from flyq.storage.files.failures import is_disk_failure
+from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
+from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
-from flyq.storage.open_report import OpenReport, Wanted
 
 _log = logging.getLogger("flyq.replica")
 

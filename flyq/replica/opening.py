@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 
 from flyq.model.errors import FlyqError, PartitionOffline
 from flyq.model.ids import PartitionId
-from flyq.storage.log import Log
-from flyq.storage.open_report import OpenReport, Wanted
+from flyq.storage.datadir.open_report import OpenReport, Wanted
+from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
 

@@ -21,16 +21,16 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
-from flyq.replica.leader import Leader
-from flyq.replica.outputs import Answer
-from flyq.replica.replica import Replica
-from flyq.replica.shell import BUSY_TICK_SECONDS, Pending, ReplicaShell
+from flyq.replica.core.leader import Leader
+from flyq.replica.core.outputs import Answer
+from flyq.replica.core.replica import Replica
+from flyq.replica.driver import BUSY_TICK_SECONDS, Pending, ReplicaShell
 from flyq.replica.waiters import ReadWaiters
-from flyq.storage.compaction import Prepared
-from flyq.storage.log import Log
-from flyq.storage.log_types import IndexGap, IndexState, LogDescription, ReadResult
-from flyq.storage.retention import segments_to_delete
-from flyq.storage.segment_details import SegmentDetails
+from flyq.storage.compaction.cleaner import Prepared
+from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
+from flyq.storage.log.log import Log
+from flyq.storage.segment.details import SegmentDetails
+from flyq.storage.segment.retention import segments_to_delete
 
 T = TypeVar("T")
 

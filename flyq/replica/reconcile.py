@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from flyq.metadata.group_image import OFFSETS_TOPIC
-from flyq.metadata.image import MetadataImage, TopicState
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
+from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.ids import PartitionId
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.log.log import Log
 
 
 class Reconciliation(NamedTuple):

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
-from flyq.replica.outputs import MarkDamaged, MoveStart, Reset, Roll, SetAside, Step, Sync, Truncate
+from flyq.replica.core.outputs import MarkDamaged, MoveStart, Reset, Roll, SetAside, Step, Sync, Truncate
 from flyq.replica.steps import perform
-from flyq.storage.log import Log
+from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
 

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from flyq.model.errors import FlyqError, OffsetOutOfRange, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
-from flyq.replica.outputs import (
+from flyq.replica.core.outputs import (
     ApplyConfig,
     BeginEpoch,
     FlushAll,
@@ -26,9 +26,9 @@ from flyq.replica.outputs import (
     Sync,
     Truncate,
 )
+from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flush_policy import is_marked_unflushed
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
+from flyq.storage.log.log import Log
 
 
 class Marks(Protocol):

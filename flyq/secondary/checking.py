@@ -15,7 +15,7 @@ from flyq.secondary.field_index import AnyPiece
 from flyq.secondary.fields import Extractor
 from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
 from flyq.secondary.piece import MAX_TERM, IndexDamaged
-from flyq.storage.log_types import IndexGap
+from flyq.storage.files.log_types import IndexGap
 
 PAIRS_AT_ONCE = 200_000
 """Values that are held at once, with their places: about 35 MB. For each lot of them the part is read once."""

@@ -9,8 +9,8 @@ import msgspec
 from flyq.secondary.field_index import FieldIndex
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MemoryPart
-from flyq.storage.log import Log
-from flyq.storage.log_types import IndexGap, SegmentInfo
+from flyq.storage.files.log_types import IndexGap, SegmentInfo
+from flyq.storage.log.log import Log
 
 
 class FieldDescription(msgspec.Struct, frozen=True):

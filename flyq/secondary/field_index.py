@@ -12,7 +12,7 @@ from typing import TypeAlias
 from flyq.model.index_fields import IndexField
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MemoryPart
-from flyq.storage.log import Log
+from flyq.storage.log.log import Log
 
 AnyPiece: TypeAlias = "IndexFile | MemoryPart"
 

@@ -11,7 +11,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.host.filesystem import FileSystem, MappedFile
 from flyq.secondary.file_format import FOOTER_SIZE, MARK, ROW, Block, Footer, Lot, decode_footer, encode_marks
 from flyq.secondary.piece import IndexDamaged, between
-from flyq.storage.file_cache import FileCache, Token
+from flyq.storage.files.file_cache import FileCache, Token
 
 MOST_BLOCKS = 128
 """A look-up that would read more of one file reads the log instead: it finds what it looks for everywhere."""

@@ -12,7 +12,7 @@ from hashlib import blake2b
 from flyq.host.filesystem import FileSystem
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.piece import IndexDamaged
-from flyq.storage.file_cache import FileCache
+from flyq.storage.files.file_cache import FileCache
 
 FOLDER = "lookup"
 SUFFIX = ".lookup"

@@ -8,7 +8,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.index_folder import FOLDER, SUFFIX
 from flyq.secondary.piece import IndexDamaged
-from flyq.storage.file_cache import FileCache
+from flyq.storage.files.file_cache import FileCache
 
 
 class FoundFile(msgspec.Struct, frozen=True):

@@ -28,8 +28,8 @@ from flyq.secondary.memory_part import MOST_BYTES, MemoryPart
 from flyq.secondary.merge_choice import files_to_merge
 from flyq.secondary.merging import merged_lots, merged_span, runs_of_files
 from flyq.secondary.piece import MAX_SPAN, IndexDamaged
-from flyq.storage.file_cache import FileCache
-from flyq.storage.log import Log
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.log.log import Log
 
 READ_BYTES = 256 * 1024
 """One step of building reads about that much."""

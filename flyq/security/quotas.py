@@ -17,7 +17,7 @@ from typing import Any
 from flyq.model.errors import QuotaExceeded
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
 from flyq.protocol.request import Peer
-from flyq.security.attempts import place_of
+from flyq.security.authn.attempts import place_of
 from flyq.security.bucket import TokenBucket
 
 ADDRESS = "address:"

@@ -21,8 +21,7 @@ from flyq.host.filesystem import FileSystem, FolderLock
 from flyq.model.errors import CorruptLog, CorruptState, EngineError, ForeignFolder, PartitionOffline, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.accepted_loss import open_whole_part
-from flyq.storage.data_folder import (
+from flyq.storage.datadir.directory import (
     discard_folders,
     holds_records,
     lock_data_folder,
@@ -30,19 +29,20 @@ from flyq.storage.data_folder import (
     set_folder_aside,
     translated,
 )
-from flyq.storage.directory_names import choose_names
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity, write_identity
-from flyq.storage.inventory import open_manifest, own_identities, take_inventory
-from flyq.storage.life import BrokerLife
-from flyq.storage.log import Log
-from flyq.storage.log_types import RecoveryPoint
-from flyq.storage.manifest import Manifest
-from flyq.storage.metadata_index import write_metadata_index
-from flyq.storage.open_report import OpenReport, Wanted
-from flyq.storage.quarantine import list_quarantined, new_quarantine_directory
-from flyq.storage.recovery_points import RecoveryPoints
-from flyq.storage.side_by_side import side_by_side
+from flyq.storage.datadir.directory_names import choose_names
+from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.inventory import open_manifest, own_identities, take_inventory
+from flyq.storage.datadir.manifest import Manifest
+from flyq.storage.datadir.metadata_index import write_metadata_index
+from flyq.storage.datadir.open_report import OpenReport, Wanted
+from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
+from flyq.storage.datadir.recovery_points import RecoveryPoints
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity, write_identity
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.files.parallel import side_by_side
+from flyq.storage.log.accepted_loss import open_whole_part
+from flyq.storage.log.log import Log
 
 
 class _Open(NamedTuple):

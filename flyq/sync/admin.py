@@ -5,22 +5,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from flyq.client.admin import Admin as AsyncAdmin
-from flyq.client.admin import BrokerLog, TopicOutcome
-from flyq.client.cluster_admin import ElectionOutcome
-from flyq.client.compaction_admin import BrokerCompaction, CompactionOutcome
-from flyq.client.group_admin import GroupDescription, GroupName
-from flyq.client.index_admin import BrokerIndex, IndexCheck, IndexRebuild
-from flyq.client.lag import Lag
+from flyq.client.admin.admin import Admin as AsyncAdmin
+from flyq.client.admin.admin import BrokerLog, TopicOutcome
+from flyq.client.admin.cluster import ElectionOutcome
+from flyq.client.admin.compaction import BrokerCompaction, CompactionOutcome
+from flyq.client.admin.groups import GroupDescription, GroupName
+from flyq.client.admin.indexes import BrokerIndex, IndexCheck, IndexRebuild
+from flyq.client.consumer.lag import Lag
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
-from flyq.protocol import broker_messages as b
-from flyq.protocol import cluster_messages as c
-from flyq.protocol import messages as m
-from flyq.protocol import offset_messages as o
-from flyq.protocol.cluster_messages import PartitionDescription
-from flyq.protocol.messages import TopicInfo
+from flyq.protocol.messages import broker as b
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import offset as o
+from flyq.protocol.messages.cluster import PartitionDescription
+from flyq.protocol.messages.core import TopicInfo
 from flyq.sync.background import Background
 from flyq.sync.security_calls import SecurityCalls
 

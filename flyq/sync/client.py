@@ -14,7 +14,7 @@ from typing import Any
 
 from flyq.client import api
 from flyq.client.events import Notifier, OnState
-from flyq.client.producer import Producer as AsyncProducer
+from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ClientSettings
 from flyq.model.errors import ClientClosed

@@ -9,9 +9,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from flyq.client import records
-from flyq.client.consumer import Consumer as AsyncConsumer
-from flyq.client.group_consumer import GroupConsumer
-from flyq.client.groupless import Handler
+from flyq.client.consumer.consumer import Consumer as AsyncConsumer
+from flyq.client.consumer.groupless import Handler
+from flyq.client.group.consumer import GroupConsumer
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
@@ -19,11 +19,11 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.sync.background import Background
+from flyq.sync.batch_cursor import Lent
 from flyq.sync.batches import ConsumerBatch, first_of_each
 from flyq.sync.consumer_calls import ConsumerCalls
 from flyq.sync.executor import DaemonExecutor
 from flyq.sync.handlers import refuse_coroutine
-from flyq.sync.lent import Lent
 from flyq.sync.sigterm import on_sigterm
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, ParamSpec, TypeVar
 
-from flyq.client.consumer import Consumer as AsyncConsumer
-from flyq.client.lag import Lag
+from flyq.client.consumer.consumer import Consumer as AsyncConsumer
+from flyq.client.consumer.lag import Lag
 from flyq.client.records import OffsetAndMetadata, OffsetAndTimestamp
 from flyq.model.ids import TopicPartition
 

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from flyq.client import batch
-from flyq.client.producer import Producer as AsyncProducer
+from flyq.client.producer import batch
+from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, UsageError
 from flyq.records.message import Headers

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeAlias
 
-from flyq.client.producer import Producer as AsyncProducer
+from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError
 from flyq.sync.background import Background
 from flyq.sync.delivery import Delivery

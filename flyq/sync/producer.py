@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-from flyq.client.accumulator import check_timestamp
 from flyq.client.api import Client as AsyncClient
-from flyq.client.batch import EMPTY_SIZE
-from flyq.client.producer import Producer as AsyncProducer
+from flyq.client.producer.accumulator import check_timestamp
+from flyq.client.producer.batch import EMPTY_SIZE
+from flyq.client.producer.producer import Producer as AsyncProducer
+from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
-from flyq.client.results import SendResults
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout

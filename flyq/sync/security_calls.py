@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from flyq.client.security_admin import SecurityAdmin as AsyncSecurityAdmin
+from flyq.client.admin.security import SecurityAdmin as AsyncSecurityAdmin
 from flyq.model.security import Acl, Operation, ResourceKind
-from flyq.protocol import security_messages as s
+from flyq.protocol.messages import security as s
 from flyq.sync.background import Background
 
 

@@ -9,7 +9,7 @@ import time
 
 from flyq.client.api import Client
 from flyq.model.errors import UnknownPartition
-from flyq.storage.scan import Damage
+from flyq.storage.segment.scan import Damage
 from tests.chaos import damage
 from tests.chaos.campaign import Plan
 from tests.chaos.field import RECOVERY_SECONDS, Field

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from flyq.app.config import load_settings
-from flyq.security.port_tls import client_tls
+from flyq.security.tls.port_tls import client_tls
 from tests.compat.versions import Version
 from tests.support.cluster import Node, ProcessCluster
 

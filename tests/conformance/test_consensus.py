@@ -13,7 +13,6 @@ import pytest
 
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import (
     BrokerBusy,
     BrokerShuttingDown,
@@ -26,9 +25,10 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.limits import MAX_COMMAND_BYTES
-from flyq.raft.seam import Applied, Consensus, StateMachine
+from flyq.raft.interfaces import Applied, Consensus, StateMachine
 from flyq.raft.standalone import StandaloneNode
 from tests.support.raft_group import Companions, Group
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 TIMEOUT = 20
 

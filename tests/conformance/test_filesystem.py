@@ -10,8 +10,8 @@ import pytest
 
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.sim_filesystem import SimFileSystem
 from flyq.model.errors import DataFolderLocked
+from tests.support.sim_filesystem import SimFileSystem
 
 
 class Place(NamedTuple):

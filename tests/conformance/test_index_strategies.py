@@ -11,9 +11,9 @@ import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.index_strategy import INDEX_STRATEGIES, MAX_TAG, index_choice
-from flyq.storage.log import Log
-from flyq.storage.segment import Segment
+from flyq.storage.log.log import Log
+from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, MAX_TAG, index_choice
+from flyq.storage.segment.segment import Segment
 from tests.unit.storage.log_helpers import NOW, batch, check_dense, fill, new_log, put, reopen
 
 FAR = 1 << 60

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import pytest
 
-from flyq.cli import demo
-from flyq.cli.demo_files import source_files
+from flyq.cli.demo import __main__
+from flyq.cli.demo.files import source_files
 from tests.support.commands import environment
 from tests.support.compose_cluster import DEPLOY, FAULTS, Compose, ComposeCluster
 from tests.support.docker_engine import DockerEngine, require_engine
@@ -109,9 +109,9 @@ async def test_the_demos_job_while_containers_are(
     source_tree(tmp_path, 500, lines=200)
     files = list(source_files(str(tmp_path)))
     async with deployed.cluster(*faults) as cluster:
-        assert await demo.there_and_back(cluster, files) == 0
+        assert await __main__.there_and_back(cluster, files) == 0
         async with cluster.connect("test") as client:
-            await client.admin.delete_topics([demo.TOPIC])
+            await client.admin.delete_topics([__main__.TOPIC])
     out = capfd.readouterr().out
     assert "records missing: 0, duplicates: 0, out of order: 0\n" in out
     assert [name for name in FAULTS if f" is {name}\n" in out] == [*faults]

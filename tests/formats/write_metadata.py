@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AddPartitions,
     AllocateProducerIds,
     AlterClusterConfigs,
@@ -32,7 +32,7 @@ from flyq.metadata.commands import (
     UnfenceBroker,
     encode_command,
 )
-from flyq.metadata.group_commands import (
+from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
     CommittedOffset,
@@ -46,8 +46,7 @@ from flyq.metadata.group_commands import (
     SetGroup,
     SetMember,
 )
-from flyq.metadata.machine import MetadataMachine
-from flyq.metadata.security_commands import (
+from flyq.metadata.commands.security_commands import (
     AclEntry,
     AlterAcls,
     AlterQuota,
@@ -60,6 +59,7 @@ from flyq.metadata.security_commands import (
     Scram,
     SwitchSecurity,
 )
+from flyq.metadata.machine import MetadataMachine
 from flyq.model.security import Operation, ResourceKind
 from flyq.raft.hints import encode_hint
 from flyq.raft.journal_format import (
@@ -70,8 +70,8 @@ from flyq.raft.journal_format import (
     encode_group,
     encode_header,
 )
-from flyq.raft.marker import Marker, encode_marker
-from flyq.raft.snapshot import Snapshot, encode_snapshot
+from flyq.raft.store.marker import Marker, encode_marker
+from flyq.raft.store.snapshot import Snapshot, encode_snapshot
 
 HERE = Path(__file__).parent
 CLUSTER = "golden-cluster"

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from flyq.groups.assignors import ASSIGNORS
-from flyq.metadata.group_configs import GROUP_CONFIG_KEYS
-from flyq.storage.compaction_choice import COMPACTION_STRATEGIES
-from flyq.storage.index_strategy import INDEX_STRATEGIES
-from flyq.storage.producer_snapshot import SNAPSHOT_SUFFIX
-from flyq.storage.retention import RETENTION_STRATEGIES
-from flyq.storage.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
-from flyq.storage.swap import SWAP_SUFFIX
-from flyq.storage.torn_tail import CUT_SUFFIX
+from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
+from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
+from flyq.storage.compaction.swap import SWAP_SUFFIX
+from flyq.storage.producers.snapshot import SNAPSHOT_SUFFIX
+from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
+from flyq.storage.segment.retention import RETENTION_STRATEGIES
+from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
+from flyq.storage.segment.torn_tail import CUT_SUFFIX
 from tests.house.write_docs import FILES, PARTS, commands, replaced
 
 ROOT = Path(__file__).parents[2]

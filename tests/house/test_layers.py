@@ -24,8 +24,8 @@ FILE_MODULES = {"shutil", "pathlib", "fcntl", "mmap", "tempfile"}
 
 # Modules outside flyq/host that may: the file and what it needs. The list may only shrink.
 ALLOWED = {
-    "flyq/cli/demo_files.py": {"os.walk", "pathlib"},  # reads the standard library as any user's program would
-    "flyq/cli/input.py": {"open"},  # --input-file and standard input
+    "flyq/cli/demo/files.py": {"os.walk", "pathlib"},  # reads the standard library as any user's program would
+    "flyq/cli/common/input.py": {"open"},  # --input-file and standard input
 }
 
 

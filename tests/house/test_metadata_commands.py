@@ -10,7 +10,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from flyq.metadata.commands import Command
+from flyq.metadata.commands.commands import Command
 
 DOCS = Path(__file__).parents[2] / "docs"
 COMMANDS: dict[str, Any] = {str(command.__struct_config__.tag): command for command in get_args(Command)}

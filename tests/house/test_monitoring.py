@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli import exporter_names
+from flyq.cli.exporter import names as exporter_names
 from flyq.telemetry.catalogue import METRICS
 from tests.house.dashboards import DASHBOARDS
 from tests.house.write_dashboards import FOLDER, files

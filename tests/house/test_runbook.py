@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.broker import health_partitions
+from flyq.broker.monitoring import health_partitions
 from flyq.model import reasons
 from flyq.model.reasons import CODES
 

@@ -9,7 +9,11 @@ from typing import Any
 import pytest
 
 from flyq import sync
-from flyq.client import admin, api, batch, consumer, group_consumer, producer, records
+from flyq.client import api, records
+from flyq.client.admin import admin
+from flyq.client.consumer import consumer
+from flyq.client.group import consumer as group_consumer
+from flyq.client.producer import batch, producer
 from tests.house.write_sync import FACES, ROOT, Face, content
 
 PAIRS: list[tuple[type[Any], type[Any]]] = [

@@ -40,11 +40,11 @@ FACES = (
         "Made by the client: `client.admin`. Calls about several things do all they can; then, unless told\n"
         "    `raise_errors=False`, they raise the first error if there was one.",
         (
-            ("flyq.client.admin", "Admin"),
-            ("flyq.client.group_admin", "GroupAdmin"),
-            ("flyq.client.compaction_admin", "CompactionAdmin"),
-            ("flyq.client.index_admin", "IndexAdmin"),
-            ("flyq.client.cluster_admin", "ClusterAdmin"),
+            ("flyq.client.admin.admin", "Admin"),
+            ("flyq.client.admin.groups", "GroupAdmin"),
+            ("flyq.client.admin.compaction", "CompactionAdmin"),
+            ("flyq.client.admin.indexes", "IndexAdmin"),
+            ("flyq.client.admin.cluster", "ClusterAdmin"),
         ),
         frozenset(("ask_brokers",)),  # for the command line's own use: it is given a connection
         """
@@ -59,7 +59,7 @@ FACES = (
         "SecurityCalls",
         "Users, tokens, rules and quotas for threads. Written by tests/house/write_sync.py.",
         "Part of `Admin`.",
-        (("flyq.client.security_admin", "SecurityAdmin"),),
+        (("flyq.client.admin.security", "SecurityAdmin"),),
         frozenset(),
         """
     def __init__(self, background: Background, inner: AsyncSecurityAdmin) -> None:
@@ -73,9 +73,9 @@ FACES = (
         "The consumer's calls that only pass on to the asyncio consumer. Written by tests/house/write_sync.py.",
         "Part of `Consumer`. Before a call its position moves behind the records that a thread has had.",
         (
-            ("flyq.client.consumer", "Consumer"),
-            ("flyq.client.group_consumer", "GroupConsumer"),
-            ("flyq.client.groupless", "Groupless"),
+            ("flyq.client.consumer.consumer", "Consumer"),
+            ("flyq.client.group.consumer", "GroupConsumer"),
+            ("flyq.client.consumer.groupless", "Groupless"),
         ),
         CONSUMER_BY_HAND,
         """

@@ -12,7 +12,7 @@ from flyq.client.api import Client
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
 from flyq.protocol import apis
-from flyq.protocol import cluster_messages as c
+from flyq.protocol.messages import cluster as c
 from tests.support.fake_broker import HANG, FakeBroker
 
 

@@ -12,7 +12,7 @@ import flyq
 from flyq import TopicPartition
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
-from flyq.broker.handlers import fetch_wait
+from flyq.broker.native.handlers import fetch_wait
 from flyq.client.api import Client
 from flyq.model import errors as e
 from tests.support.fake_broker import Events

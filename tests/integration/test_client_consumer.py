@@ -14,12 +14,12 @@ import pytest
 import flyq
 from flyq import TopicPartition
 from flyq.client.api import Client
-from flyq.client.partition_state import PartitionState
+from flyq.client.consumer.partition_state import PartitionState
 from flyq.client.records import OffsetAndTimestamp
 from flyq.model import errors as e
 from flyq.protocol import apis
-from flyq.protocol import messages as m
 from flyq.protocol.codec import error_fields
+from flyq.protocol.messages import core as m
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import codec_number
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc

@@ -11,8 +11,8 @@ import pytest
 import flyq
 from flyq import OffsetAndMetadata, TopicPartition
 from flyq.client.api import Client
-from flyq.client.consumer import Consumer
-from flyq.metadata.commands import AddPartitions, DeleteTopic
+from flyq.client.consumer.consumer import Consumer
+from flyq.metadata.commands.commands import AddPartitions, DeleteTopic
 from flyq.model import errors as e
 from flyq.protocol import apis
 from flyq.records.builder import encode_batch, hole_batch

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 import flyq
+from flyq.client.admin.group_calls import GroupCalls, request_parts
+from flyq.client.admin.live_view import LiveView
 from flyq.client.api import Client
-from flyq.client.group_calls import GroupCalls, request_parts
-from flyq.client.live_view import LiveView
-from flyq.client.standing import Standing, standings
+from flyq.client.consumer.offset_lag import Standing, standings
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MIB
 from flyq.protocol import apis
-from flyq.protocol import offset_messages as o
+from flyq.protocol.messages import offset as o
 from flyq.records.builder import build_batch, hole_batch
 from flyq.records.message import Message
 from tests.support.fake_broker import HANG, FakeBroker, FakeLog

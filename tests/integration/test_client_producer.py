@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 import flyq
-from flyq.client import topics
 from flyq.client.api import Client
-from flyq.client.producer import Producer
+from flyq.client.producer import topics
+from flyq.client.producer.producer import Producer
 from flyq.model import errors as e
 from flyq.protocol import apis
-from flyq.protocol import messages as m
 from flyq.protocol.codec import error_fields
+from flyq.protocol.messages import core as m
 from flyq.records.message import Message
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
@@ -652,7 +652,7 @@ async def test_closing_ends_a_send_many_that_is_under_way(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch, plain: bool
 ) -> None:
     """It appended to the closed producer, and waited for ever."""
-    monkeypatch.setattr("flyq.client.producer._BULK_CHUNK", 10)
+    monkeypatch.setattr("flyq.client.producer.producer._BULK_CHUNK", 10)
     records: list[Any] = [b"v" if plain else Message(b"v", headers=[("n", b"1")])] * 25
     producer = client.producer()
     await producer.send_and_wait("t", b"first")

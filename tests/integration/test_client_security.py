@@ -12,12 +12,12 @@ import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import Client
-from flyq.gateway import asking, upgrade
+from flyq.gateway import dispatcher, upgrade
 from flyq.model import errors as e
 from flyq.model.security import ANONYMOUS, Acl, Operation, ResourceKind, SecurityView
 from flyq.protocol.request import Peer
-from flyq.security.scram import ScramClient, ScramServer
-from flyq.security.tokens import check_token
+from flyq.security.authn.scram import ScramClient, ScramServer
+from flyq.security.authn.tokens import check_token
 
 ADMIN, SHOP = "User:admin", "User:shop"
 EVERYTHING = Acl(ADMIN, Operation.ALL, ResourceKind.ALL, "*")
@@ -53,7 +53,7 @@ async def door(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         return peer
 
     monkeypatch.setattr(upgrade, "peer_of", peer_of)
-    monkeypatch.setattr(asking, "peer_of", peer_of)
+    monkeypatch.setattr(dispatcher, "peer_of", peer_of)
     yield door
     await broker.stop()
 

@@ -15,7 +15,7 @@ from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageS
 from flyq.client.api import Client
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import errors as e
-from flyq.storage import offline, offline_verify
+from flyq.storage.tools import offline, verify
 
 CONFIGS = {
     "cleanup.policy": "compact",
@@ -90,7 +90,7 @@ async def test_readers_get_the_newest_of_each_key(broker: Broker, client: Client
         backwards = [record.offset async for record in consumer.backwards(len(records))]
         assert backwards == [record.offset for record in reversed(records)]
     folder = str(tmp_path / "t-0")
-    assert [p for p in offline_verify.verify(OsFileSystem(), folder, deep=True) if p.kind != "tail"] == []
+    assert [p for p in verify.verify(OsFileSystem(), folder, deep=True) if p.kind != "tail"] == []
     stat = offline.stat(OsFileSystem(), folder)
     assert sum(segment.holes for segment in stat.segments) > 0
     assert all(segment.min_timestamp > 10**12 for segment in stat.segments if segment.records)

@@ -22,7 +22,7 @@ from flyq.model.errors import InvalidConfig, MalformedFrame, UnknownIndex, Unkno
 from flyq.model.index_fields import index_fields
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.lookup_messages import LookupPartition, LookupRequest
+from flyq.protocol.messages.lookup import LookupPartition, LookupRequest
 from flyq.secondary.description import FieldDescription
 from flyq.secondary.offline import find_files
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import flyq
-from flyq.client import topics
 from flyq.client.api import Client
 from flyq.client.partitioner import PARTITIONERS
+from flyq.client.producer import topics
 from flyq.model import errors as e
 from flyq.protocol import apis
 from tests.support.fake_broker import HANG, FakeBroker

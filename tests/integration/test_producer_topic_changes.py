@@ -13,10 +13,10 @@ from fastcrc.crc32 import iscsi as crc32c
 import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
-from flyq.client import topics
-from flyq.client.admin import Admin
+from flyq.client.admin.admin import Admin
 from flyq.client.api import Client
-from flyq.client.producer import Producer
+from flyq.client.producer import topics
+from flyq.client.producer.producer import Producer
 from flyq.model import errors as e
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.protocol import apis
@@ -225,7 +225,7 @@ async def test_a_default_producer_sends_the_largest_record(client: Client, admin
 
 async def test_topics_on_later_metadata_pages(client: Client, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
     await admin.create_topics(["u", "v"])
-    monkeypatch.setattr("flyq.broker.handlers.metadata.PAGE_PARTITIONS", 1)
+    monkeypatch.setattr("flyq.broker.native.handlers.metadata.PAGE_PARTITIONS", 1)
     producer = client.producer()
     deliveries = [producer.send_nowait(topic, b"v") for topic in "tuv"]
     assert [(await delivery).topic for delivery in deliveries] == list("tuv")

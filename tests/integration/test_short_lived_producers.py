@@ -13,8 +13,8 @@ import pytest
 import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
-from flyq.client.sequences import Identity, Sequencer
-from flyq.storage.producer_state import ProducerTable
+from flyq.client.producer.sequences import Identity, Sequencer
+from flyq.storage.producers.state import ProducerTable
 
 LIMIT = 4
 

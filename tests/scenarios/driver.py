@@ -28,7 +28,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AlterIsr,
     AlterTopicConfigs,
     Command,
@@ -40,14 +40,14 @@ from flyq.metadata.commands import (
     Resign,
     UncleanRecover,
 )
-from flyq.metadata.image import PartitionState
-from flyq.metadata.reply import Reply
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.records.reader import read_records
-from flyq.replica.outputs import Answer
+from flyq.replica.core.outputs import Answer
 from tests.sim.replication.node import UP, Node
 from tests.sim.replication.world import World
 

@@ -19,22 +19,21 @@ from typing import NamedTuple
 
 from flyq.host.clock import ManualClock
 from flyq.host.filesystem import Buffer
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import StorageFailed, StorageFull
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
-from flyq.storage.compaction import Abandoned, CompactionPass, Prepared
-from flyq.storage.compaction_choice import is_rising
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.index_format import OFFSET_ENTRY
-from flyq.storage.log import Log
-from flyq.storage.log_types import RecoveryPoint
-from flyq.storage.producer_snapshot import Rows
-from flyq.storage.sealed_index import IndexDamaged
+from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, Prepared
+from flyq.storage.compaction.strategy import is_rising
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log.log import Log
+from flyq.storage.producers.snapshot import Rows
+from flyq.storage.segment.index_format import OFFSET_ENTRY
+from flyq.storage.segment.sealed_index import IndexDamaged
 from tests.sim.compaction_model import (
     CompactedModel,
     Seen,
@@ -45,6 +44,7 @@ from tests.sim.compaction_model import (
     seen,
     why_not,
 )
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/t-0"
 COPY = "/copy/t-0"

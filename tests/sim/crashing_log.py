@@ -6,15 +6,15 @@ import random
 from collections.abc import Callable, Sequence
 
 from flyq.host.clock import ManualClock
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import StorageFull
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
-from flyq.storage.log_types import RecoveryPoint
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log.log import Log
 from tests.sim.log_checks import check_indexes, check_log, check_reads
 from tests.sim.log_model import LogModel, Outcome
 from tests.sim.material import Material
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/orders-0"
 IDENTITY = PartitionIdentity("c1", 5, "orders", 0)

@@ -6,9 +6,9 @@ import random
 from collections.abc import Sequence
 
 from flyq.records.header import iter_headers
-from flyq.storage.index_format import OFFSET_ENTRY, TIME_ENTRY
-from flyq.storage.log import Log
-from flyq.storage.sealed_index import IndexDamaged
+from flyq.storage.log.log import Log
+from flyq.storage.segment.index_format import OFFSET_ENTRY, TIME_ENTRY
+from flyq.storage.segment.sealed_index import IndexDamaged
 from tests.sim.log_model import LogModel, ModelBatch
 
 

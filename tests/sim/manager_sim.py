@@ -15,15 +15,15 @@ from collections.abc import Callable
 import msgspec
 
 from flyq.host.clock import ManualClock
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.manager import LogManager
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 TOPICS = ("a", "b", "c")
 

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-from flyq.host.sim_filesystem import SimulatedCrash
 from flyq.model.index_fields import IndexField, index_fields
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
@@ -18,11 +17,12 @@ from flyq.secondary.checking import check_field
 from flyq.secondary.index_folder import FOLDER as LOOKUP
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import EDGE, Query, search
-from flyq.storage.file_cache import FileCache
-from flyq.storage.log import Log
-from flyq.storage.log_types import IndexGap
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.log_types import IndexGap
+from flyq.storage.log.log import Log
 from tests.sim.compaction_model import CompactedModel
 from tests.sim.compaction_sim import FOLDER, CompactionSim
+from tests.support.sim_filesystem import SimulatedCrash
 
 FIELDS = index_fields("key,header:h,json:n,json:s")
 SUBSETS = ("key,header:h,json:n,json:s", "key,json:n", "header:h", "json:s,key")

@@ -15,15 +15,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from flyq.host.sim_filesystem import SimulatedCrash
 from flyq.model.errors import CorruptLog, EngineError, OffsetOutOfRange, StorageFailed, StorageFull
 from flyq.records.header import BatchHeader
-from flyq.storage import producer_snapshot, producer_state
-from flyq.storage.log import Log
-from flyq.storage.retention import segments_to_delete
+from flyq.storage.log.log import Log
+from flyq.storage.producers import snapshot
+from flyq.storage.producers import state as producer_state
+from flyq.storage.segment.retention import segments_to_delete
 from tests.sim.crashing_log import FOLDER, IDENTITY, CrashingLog
 from tests.sim.log_checks import check_reads
 from tests.sim.log_model import LogModel, ModelBatch, Outcome, Producers, fold, verdict
+from tests.support.sim_filesystem import SimulatedCrash
 
 
 class StorageSim(CrashingLog):
@@ -218,7 +219,7 @@ class StorageSim(CrashingLog):
         previous = self.rng.choice((-1, self.epoch))
         self.change(expected, lambda: self.log.reset_to(offset, previous_epoch=previous, producers=rows))
 
-    def stood_at(self, offset: int, rows: producer_snapshot.Rows) -> Producers:
+    def stood_at(self, offset: int, rows: snapshot.Rows) -> Producers:
         """F6: a new copy is told what stood at its start, whatever came behind; who is forgotten by now (P4) is not
         in it."""
         table = producer_state.ProducerTable()

@@ -13,10 +13,11 @@ from typing import Any
 
 import pytest
 
-from flyq.storage import log_compact, swap, thinner
-from flyq.storage.log_compact import LogCompact
-from flyq.storage.segment import Segment
-from flyq.storage.thinner import Thinner
+from flyq.storage.compaction import record_filter, swap
+from flyq.storage.compaction.record_filter import Thinner
+from flyq.storage.log import log_compact
+from flyq.storage.log.log_compact import LogCompact
+from flyq.storage.segment.segment import Segment
 from tests.sim.compaction_sim import CompactionSim
 from tests.sim.run_storage import STEPS, run_seed
 from tests.support.seed import SEED
@@ -105,7 +106,9 @@ def _holes_across_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(thinner.KeyMap, "newest", lambda self, keys: [0 if key is not None else -1 for key in keys])
+    monkeypatch.setattr(
+        record_filter.KeyMap, "newest", lambda self, keys: [0 if key is not None else -1 for key in keys]
+    )
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,7 @@ def test_a_run_is_repeatable() -> None:
     assert stories[0] == stories[1]
 
 
-RARE = {"flyq.storage.recovery.drop_snapshots": 300}
+RARE = {"flyq.storage.log.recovery.drop_snapshots": 300}
 """Noticed by few seeds: where to begin."""
 
 
@@ -75,17 +75,17 @@ def nothing(*_: object, **__: object) -> None:
 @pytest.mark.parametrize(
     ("broken", "what"),
     [
-        ("flyq.host.sim_disk.FileNode.sync", "log"),  # a disk that lies
-        ("flyq.storage.segment.Segment.sync", "log"),
-        ("flyq.storage.segment.Segment._cut_back", "log"),
-        ("flyq.storage.active_index.ActiveIndex.drop_from", "log"),
-        ("flyq.storage.producer_snapshot.fold", "log"),  # P2
-        ("flyq.storage.recovery.drop_snapshots", "log"),  # P2
-        ("flyq.storage.log_cut.prepare_reset", "log"),  # F6
-        ("flyq.storage.log_append.LogAppend._write_producers", "log"),  # P2
+        ("tests.support.sim_disk.FileNode.sync", "log"),  # a disk that lies
+        ("flyq.storage.segment.segment.Segment.sync", "log"),
+        ("flyq.storage.segment.segment.Segment._cut_back", "log"),
+        ("flyq.storage.segment.active_index.ActiveIndex.drop_from", "log"),
+        ("flyq.storage.producers.snapshot.fold", "log"),  # P2
+        ("flyq.storage.log.recovery.drop_snapshots", "log"),  # P2
+        ("flyq.storage.log.log_cut.prepare_reset", "log"),  # F6
+        ("flyq.storage.log.log_append.LogAppend._write_producers", "log"),  # P2
         ("flyq.storage.manager.LogManager.mark_unflushed", "manager"),  # B3
-        ("flyq.storage.manifest.Manifest.strike", "manager"),  # B1
-        ("flyq.storage.markers.Marker.add", "manager"),  # B3
+        ("flyq.storage.datadir.manifest.Manifest.strike", "manager"),  # B1
+        ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3
     ],
 )
 def test_a_step_left_out_is_noticed(monkeypatch: pytest.MonkeyPatch, broken: str, what: str) -> None:

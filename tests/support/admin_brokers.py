@@ -13,17 +13,17 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from flyq.broker.health import HealthFacts
-from flyq.broker.pipeline import Pipeline
-from flyq.broker.raft_view import SingleRaft
-from flyq.broker.services import Services
+from flyq.broker.cluster.raft_view import SingleRaft
+from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.native.pipeline import Pipeline
+from flyq.broker.services.interfaces import Services
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.gateway.app import Gateway
-from flyq.metadata.commands import BrokerEndpoint, RegisterBroker
+from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.model.errors import NotAvailable, NotLeader, UnknownBroker
 from flyq.model.ids import PartitionId
 from flyq.net.registry import ConnectionRegistry
-from flyq.protocol.cluster_messages import DescribeRaftResponse, VoterInfo
+from flyq.protocol.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.telemetry.metrics import Metrics
 from tests.support.metadata_cluster import MetadataCluster
 

@@ -24,16 +24,16 @@ import flyq
 from flyq.app.config import ClientSection, load_settings
 from flyq.app.new_cluster import make_plan, write_cluster
 from flyq.client.api import Client
-from flyq.client.bootstrap import Address
-from flyq.client.login import Login, open_connection
+from flyq.client.cluster.bootstrap import Address
+from flyq.client.cluster.login import Login, open_connection
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import MetadataRequest, MetadataResponse, PartitionInfo
-from flyq.security.port_tls import client_tls
+from flyq.protocol.messages.core import MetadataRequest, MetadataResponse, PartitionInfo
+from flyq.security.tls.port_tls import client_tls
 from tests.support.commands import environment
 from tests.support.warm_process import SHIM, WarmProcess
 

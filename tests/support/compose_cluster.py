@@ -14,7 +14,7 @@ from testcontainers.compose import DockerCompose
 from testcontainers.core.docker_client import DockerClient
 
 from flyq.app.config import load_settings
-from flyq.cli.demo_cluster import DemoCluster
+from flyq.cli.demo.cluster import DemoCluster
 from tests.support.commands import ROOT
 
 if TYPE_CHECKING:

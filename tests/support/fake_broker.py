@@ -17,17 +17,17 @@ from flyq.model.errors import FlyqError, NotLeader, OffsetOutOfRange, TopicExist
 from flyq.model.limits import MIB
 from flyq.net.closing import close_port
 from flyq.protocol import apis
-from flyq.protocol import cluster_messages as c
-from flyq.protocol import log_messages as lm
-from flyq.protocol import messages as m
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_fields
 from flyq.protocol.frame import Kind, pack_frame
-from flyq.protocol.producer_messages import InitProducerIdRequest, InitProducerIdResponse
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import log as lm
+from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.records.header import BatchHeader, iter_headers, stamp
 from flyq.records.reader import read_records
-from flyq.storage.producer_check import NEW, judge
-from flyq.storage.producer_state import ProducerTable
+from flyq.storage.producers.sequence_check import NEW, judge
+from flyq.storage.producers.state import ProducerTable
 
 HANG = "hang"
 DROP = "drop"

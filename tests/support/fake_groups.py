@@ -12,12 +12,12 @@ from typing import Any
 
 import msgspec
 
-from flyq.broker.group_shell import GroupShell
-from flyq.broker.handlers.offsets import committed
+from flyq.broker.groups.driver import GroupShell
+from flyq.broker.native.handlers.offsets import committed
 from flyq.groups.commits import Done
 from flyq.host.clock import SystemClock
-from flyq.metadata.commands import Command, decode_command, encode_command
-from flyq.metadata.group_commands import (
+from flyq.metadata.commands.commands import Command, decode_command, encode_command
+from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
     CommittedOffset,
@@ -25,14 +25,14 @@ from flyq.metadata.group_commands import (
     JoinGroup,
     SetGroup,
 )
-from flyq.metadata.group_image import NO_OFFSETS, GroupState
+from flyq.metadata.image.group_image import NO_OFFSETS, GroupState
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator
 from flyq.protocol import apis
-from flyq.protocol import group_messages as g
-from flyq.protocol import offset_messages as o
 from flyq.protocol.codec import error_fields
-from flyq.raft.seam import Applied
+from flyq.protocol.messages import group as g
+from flyq.protocol.messages import offset as o
+from flyq.raft.interfaces import Applied
 from tests.support.fake_broker import Answer, FakeBroker, Watch
 from tests.support.metadata_cluster import MetadataCluster
 

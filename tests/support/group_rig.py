@@ -10,14 +10,14 @@ from typing import Any
 from flyq.groups.active import EAGER_MS
 from flyq.groups.offset_records import decode_offset_record
 from flyq.host.filesystem import Buffer
-from flyq.metadata.group_image import OffsetEntry
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.image.group_image import OffsetEntry
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import NotReady, error_from_code
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import group_messages as g
-from flyq.protocol import messages as m
-from flyq.protocol import offset_messages as o
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import group as g
+from flyq.protocol.messages import offset as o
 from flyq.records.header import parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records

@@ -13,7 +13,7 @@ from types import TracebackType
 
 import flyq
 from flyq.client.api import Client
-from flyq.client.batch import Delivery
+from flyq.client.producer.batch import Delivery
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from tests.support.cluster import ProcessCluster

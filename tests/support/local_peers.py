@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Sequence
 
 from flyq.host.filesystem import Buffer
-from flyq.raft.transport import Receiver
-from flyq.raft.transport_tls import Address
-from flyq.replica.peer_network import PEER, PeerNetwork
+from flyq.net.peer.tls import Address
+from flyq.net.peer.transport import Receiver
+from flyq.replica.peers.network import PEER, PeerNetwork
 
 CLUSTER = "cluster-1"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AlterIsr,
     BrokerEndpoint,
     Command,
@@ -16,9 +16,9 @@ from flyq.metadata.commands import (
     decode_command,
     encode_command,
 )
-from flyq.metadata.image import MetadataImage, PartitionState, TopicState
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.metadata.machine import MetadataMachine
-from flyq.raft.seam import Applied
+from flyq.raft.interfaces import Applied
 
 
 class MetadataCluster:

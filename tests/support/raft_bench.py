@@ -6,8 +6,8 @@ from typing import TypeVar
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.raft.core.machine import Machine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
-from flyq.raft.machine import Machine
 from flyq.raft.machine_types import (
     MS,
     Boot,

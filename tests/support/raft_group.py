@@ -15,14 +15,14 @@ from typing import Any
 
 from flyq.host.clock import SystemClock
 from flyq.host.filesystem import FileSystem
-from flyq.host.sim_filesystem import SimFileSystem
 from flyq.model.errors import FlyqError, NotLeader
-from flyq.raft.cluster import ClusterNode
-from flyq.raft.cluster_driver import LATE_SECONDS, TICK_SECONDS
+from flyq.raft.driver import LATE_SECONDS, TICK_SECONDS
+from flyq.raft.interfaces import Applied, AppliedCallback, RestoredCallback, StateMachine
 from flyq.raft.machine_types import RaftConfig, TransferRequest
-from flyq.raft.member_store import MemberStore
-from flyq.raft.seam import Applied, AppliedCallback, RestoredCallback, StateMachine
+from flyq.raft.node import ClusterNode
+from flyq.raft.store.member_store import MemberStore
 from tests.support.raft_hub import Hub
+from tests.support.sim_filesystem import SimFileSystem
 
 CLUSTER = "cluster-1"
 VOTERS = (0, 1, 2)

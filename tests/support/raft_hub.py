@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flyq.raft.transport import Hello, Receiver
+from flyq.net.peer.transport import Hello, Receiver
 
 
 class Hub:

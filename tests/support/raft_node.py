@@ -32,13 +32,13 @@ from msgspec.structs import replace
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError
 from flyq.net.closing import close_port
-from flyq.raft.cluster import ClusterNode
+from flyq.net.peer.settings import RAFT
+from flyq.net.peer.tls import Address, TlsTransport
 from flyq.raft.machine_types import RaftConfig
-from flyq.raft.member_store import MemberStore
-from flyq.raft.transport_settings import RAFT
-from flyq.raft.transport_tls import Address, TlsTransport
-from flyq.security.identity import Identity
-from flyq.security.peer_tls import PeerTlsFiles, load_peer_tls
+from flyq.raft.node import ClusterNode
+from flyq.raft.store.member_store import MemberStore
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTlsFiles, load_peer_tls
 from tests.support.killing_filesystem import Kill, KillingFileSystem
 
 

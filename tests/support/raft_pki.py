@@ -5,9 +5,9 @@ from __future__ import annotations
 import datetime
 from pathlib import Path
 
-from flyq.security.certificates import KeyPair, create_authority, issue_node
-from flyq.security.identity import Identity
-from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
+from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
 
 
 def now() -> datetime.datetime:

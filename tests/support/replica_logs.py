@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.metadata.group_image import OFFSETS_TOPIC
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import UnknownPartition
-from flyq.storage.data_folder import partition_folders
-from flyq.storage.offline import find_segments, iter_batches, iter_records
-from flyq.storage.scan import Damage
+from flyq.storage.datadir.directory import partition_folders
+from flyq.storage.segment.scan import Damage
+from flyq.storage.tools.offline import find_segments, iter_batches, iter_records
 
 _FS = OsFileSystem()
 

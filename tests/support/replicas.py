@@ -7,23 +7,23 @@ from typing import Any
 import msgspec
 
 from flyq.host.clock import ManualClock
-from flyq.host.sim_filesystem import SimFileSystem
-from flyq.metadata.commands import AlterTopicConfigs, CreateTopic, RegisterBroker, encode_command
-from flyq.metadata.image import PartitionState
+from flyq.metadata.commands.commands import AlterTopicConfigs, CreateTopic, RegisterBroker, encode_command
+from flyq.metadata.image.image import PartitionState
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
-from flyq.replica.messages import OK, PartitionAck, PartitionPush
-from flyq.replica.outputs import Now, Outbox, Step
-from flyq.replica.replica import Replica
+from flyq.replica.core.messages import OK, PartitionAck, PartitionPush
+from flyq.replica.core.outputs import Now, Outbox, Step
+from flyq.replica.core.replica import Replica
+from flyq.replica.core.state import Limits, Surroundings
 from flyq.replica.steps import perform
-from flyq.replica.surroundings import Limits, Surroundings
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
+from tests.support.sim_filesystem import SimFileSystem
 
 TP = PartitionId(4, 0)
 

@@ -12,9 +12,9 @@ from types import TracebackType
 from typing import Any
 
 import flyq
-from flyq.client.batch import Delivery
-from flyq.client.consumer import Consumer
-from flyq.client.producer import Producer
+from flyq.client.consumer.consumer import Consumer
+from flyq.client.producer.batch import Delivery
+from flyq.client.producer.producer import Producer
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition

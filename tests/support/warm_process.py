@@ -23,8 +23,8 @@ SHIM = Path(__file__).parent / "process_shim" / "sitecustomize.py"
 _CLONE_NEWNET = 0x40000000
 _FORKS = multiprocessing.get_context("forkserver")
 _LATER = (
-    "flyq.client.api", "flyq.client.group_consumer", "flyq.client.producer", "flyq.host.standard_streams",
-    "flyq.raft.pysyncobj_engine", "flyq.security.certificates", "flyq.telemetry.logs", "uvloop",
+    "flyq.client.api", "flyq.client.group.consumer", "flyq.client.producer.producer", "flyq.host.standard_streams",
+    "flyq.raft.core.engine", "flyq.security.tls.certificates", "flyq.telemetry.logs", "uvloop",
 )  # fmt: skip
 """What brokers and members import only as they start: it was two thirds of their CPU time until they were ready."""
 _FORKS.set_forkserver_preload(["flyq.cli.serve", "flyq.app.broker", "flyq.app.peers", *_LATER, __name__])

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any, cast, get_args
 
 from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
-from flyq.metadata import commands
-from flyq.metadata import group_commands as groups
-from flyq.metadata import security_commands as security
-from flyq.metadata.group_image import OffsetEntry
+from flyq.metadata.commands import commands
+from flyq.metadata.commands import group_commands as groups
+from flyq.metadata.commands import security_commands as security
+from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
 from flyq.model.security import Operation, ResourceKind

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
-from flyq.broker import cluster_consensus, membership
+from flyq.broker.cluster import cluster_consensus, membership
 from flyq.model.cbor import decode, encode
-from flyq.raft import journal_format, messages, transport, transport_frame
+from flyq.net.peer import frame as transport_frame
+from flyq.net.peer import transport
+from flyq.raft import journal_format, messages
 from flyq.records.builder import encode_batch
-from flyq.replica import messages as replica
-from flyq.replica import peer_wire
+from flyq.replica.core import messages as replica
+from flyq.replica.peers import wire
 from tests.fuzz.examples import example
 from tests.fuzz.target import CBOR, Target, Tree
 
@@ -38,8 +40,8 @@ def _link_in_place(data: bytes) -> None:
 
 
 def _message(data: bytes) -> None:
-    kind, correlation, method, head, payload = peer_wire.decode_message(data)
-    assert b"".join(peer_wire.encode_message(kind, correlation, method, head, [payload])) == data
+    kind, correlation, method, head, payload = wire.decode_message(data)
+    assert b"".join(wire.encode_message(kind, correlation, method, head, [payload])) == data
 
 
 def _replication(data: bytes) -> None:
@@ -95,7 +97,7 @@ TARGETS = (
     Target(
         "peer-messages",
         _message,
-        [b"".join(peer_wire.encode_message(kind, 1, 4, b"head", [b"body"][: kind < 4])) for kind in peer_wire.PeerKind],
+        [b"".join(wire.encode_message(kind, 1, 4, b"head", [b"body"][: kind < 4])) for kind in wire.PeerKind],
     ),
     Target("replication", _replication, _replication_frames()),
     Target("raft-messages", _raft, _raft_messages(), tree=Tree(_load_raft, _dump_raft)),

@@ -6,7 +6,8 @@ import re
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.raft import hints, journal_format, marker, snapshot, term_file
+from flyq.raft import hints, journal_format
+from flyq.raft.store import marker, snapshot, term_file
 from tests.fuzz.target import Target, seal_end
 
 _CLUSTER = "fuzz"

@@ -18,20 +18,20 @@ from typing import Any, cast
 import msgspec
 from aiohttp import web
 
-from flyq.broker.health import HealthFacts
+from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.model.security import ANONYMOUS, MIN_SCRAM_ITERATIONS, Acl, Operation, ResourceKind, SecurityView, Token, User
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
-from flyq.protocol import messages as m
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.lookup_messages import ALL_FOUND, LookupResponse, LookupResult
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages.lookup import ALL_FOUND, LookupResponse, LookupResult
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import encode_batch
-from flyq.security.logins import Logins
-from flyq.security.scram import make_credential
-from flyq.security.tokens import secret_hash, token_text
+from flyq.security.authn.logins import Logins
+from flyq.security.authn.scram import make_credential
+from flyq.security.authn.tokens import secret_hash, token_text
 from flyq.telemetry.metrics import Metrics
 from tests.fuzz.examples import example
 from tests.fuzz.target import Target

@@ -14,7 +14,7 @@ from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Lot, decode_foot
 from flyq.secondary.file_writer import Span, write_index
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.piece import IndexDamaged
-from flyq.storage.file_cache import FileCache
+from flyq.storage.files.file_cache import FileCache
 from tests.fuzz.target import CBOR, JSON, Target, seal_end
 from tests.fuzz.targets.memory_file import MemoryFile, written
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from flyq.security.audit import Chain, Event, read_line, verify
-from flyq.security.identity import Identity, parse_identity
-from flyq.security.principal_rules import certificate_user, parse_rule
-from flyq.security.scram import ScramClient, ScramServer, make_credential
-from flyq.security.validators import built_in
-from flyq.security.verifier import read_verifier, write_verifier
+from flyq.security.audit.log import Chain, Event, read_line, verify
+from flyq.security.authn.principal_rules import certificate_user, parse_rule
+from flyq.security.authn.scram import ScramClient, ScramServer, make_credential
+from flyq.security.authn.verifier import read_verifier, write_verifier
+from flyq.security.tls.identity import Identity, parse_identity
+from flyq.security.validation.validators import built_in
 from tests.fuzz.target import JSON, Target, text
 
 _NONCE = "a-nonce-that-is-long-enough"

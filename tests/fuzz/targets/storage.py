@@ -11,10 +11,18 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.records.header import iter_headers, stamp
-from flyq.storage import checkpoint, data_folder, identity, log_state, manifest, scrub_times
-from flyq.storage.checked_file import decode_checked, encode_checked
-from flyq.storage.epochs import EpochEntry, LeaderEpochCache
-from flyq.storage.index_format import (
+from flyq.storage.datadir import checkpoint, directory, manifest, scrub_times
+from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.markers import Marker
+from flyq.storage.files import identity
+from flyq.storage.files.checked_file import decode_checked, encode_checked
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log import log_state
+from flyq.storage.producers.snapshot import decode_snapshot, encode_snapshot
+from flyq.storage.producers.state import ProducerTable
+from flyq.storage.segment.details import _walk
+from flyq.storage.segment.epochs import EpochEntry, LeaderEpochCache
+from flyq.storage.segment.index_format import (
     FOOTER_SIZE,
     OFFSETS,
     TIMES,
@@ -24,13 +32,7 @@ from flyq.storage.index_format import (
     encode_block,
     encode_sealed,
 )
-from flyq.storage.life import BrokerLife
-from flyq.storage.log_types import RecoveryPoint
-from flyq.storage.markers import Marker
-from flyq.storage.producer_snapshot import decode_snapshot, encode_snapshot
-from flyq.storage.producer_state import ProducerTable
-from flyq.storage.scan import Damage, scan
-from flyq.storage.segment_details import _walk
+from flyq.storage.segment.scan import Damage, scan
 from tests.fuzz.target import CBOR, Target
 from tests.fuzz.targets.memory_file import MemoryFile, written
 from tests.fuzz.targets.records import batches, seal_batches
@@ -171,8 +173,8 @@ TARGETS = (
     ),
     _small(
         "folder-meta",
-        lambda fs: data_folder.read_folder_meta(fs, "d"),
-        lambda fs: data_folder.write_folder_meta(fs, "d", "c", 1),
+        lambda fs: directory.read_folder_meta(fs, "d"),
+        lambda fs: directory.write_folder_meta(fs, "d", "c", 1),
     ),
     _small(
         "scrub-times",

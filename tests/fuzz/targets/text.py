@@ -10,16 +10,17 @@ from flyq.app.config import load_config, load_settings
 from flyq.app.config_cluster import parse_member
 from flyq.app.config_sources import parse_toml
 from flyq.app.new_cluster import parse_broker
-from flyq.cli import record_format, record_lines
+from flyq.cli.admin.groups.offset_files import csv_text, json_document, parse_offsets
+from flyq.cli.common import record_format
+from flyq.cli.common.group_names import group_bytes, id_bytes, id_text, member_bytes
+from flyq.cli.common.options import parse_configs, parse_numbers, parse_topic_configs
+from flyq.cli.consume.offset_spec import parse_offset_spec
+from flyq.cli.consume.offsets_lines import committed_document, decoded
+from flyq.cli.consume.where import parse_where
 from flyq.cli.dev import _parse_topic
-from flyq.cli.group_names import group_bytes, id_bytes, id_text, member_bytes
-from flyq.cli.offset_files import csv_text, json_document, parse_offsets
-from flyq.cli.offset_spec import parse_offset_spec
-from flyq.cli.offsets_lines import committed_document, decoded
-from flyq.cli.options import parse_configs, parse_numbers, parse_topic_configs
-from flyq.cli.produce import _parse_rate
-from flyq.cli.where import parse_where
-from flyq.client.bootstrap import parse_bootstrap
+from flyq.cli.produce import record_lines
+from flyq.cli.produce.command import _parse_rate
+from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.client.records import ConsumerRecord
 from flyq.gateway.origin import split_host
 from flyq.model.config_input import normalize_config

@@ -11,7 +11,7 @@ import pytest
 from flyq import connect
 from flyq.model.errors import CorruptLog, CorruptState, PartitionOffline
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 
 
 def log_file(rig: Any, name: str) -> Path:

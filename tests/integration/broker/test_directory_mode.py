@@ -14,7 +14,7 @@ from flyq.app.config import BrokerConfig
 from flyq.app.config_cluster import ClusterSection, PeerSection
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, CorruptState
-from flyq.raft.member_store import MemberStore
+from flyq.raft.store.member_store import MemberStore
 from tests.integration.broker.conftest import Rig
 
 

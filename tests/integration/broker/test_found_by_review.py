@@ -13,12 +13,12 @@ import pytest
 import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
-from flyq.client.producer import Producer
-from flyq.host.sim_filesystem import SimFileSystem
+from flyq.client.producer.producer import Producer
 from flyq.model.errors import FlyqError, StorageFailed
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
+from tests.support.sim_filesystem import SimFileSystem
 
 HOUR_MS = 3_600_000
 

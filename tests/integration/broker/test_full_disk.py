@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.app.config import StorageSection
-from flyq.host.sim_filesystem import SimFileSystem
 from flyq.model.errors import StorageFull
 from flyq.model.limits import KIB, MIB
 from tests.integration.broker.conftest import Rig
+from tests.support.sim_filesystem import SimFileSystem
 
 
 @pytest.mark.parametrize("restart", [False, True])

@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from flyq.broker import offsets_logs
-from flyq.metadata.group_image import OFFSETS_TOPIC
+from flyq.broker.groups import offsets_logs
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_GROUP_ID
 from flyq.protocol import apis
-from flyq.protocol import compaction_messages as k
-from flyq.protocol import group_messages as g
-from flyq.protocol import index_messages as i
-from flyq.protocol import log_messages as lm
-from flyq.protocol import messages as m
-from flyq.protocol import offset_messages as o
+from flyq.protocol.messages import compaction as k
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import group as g
+from flyq.protocol.messages import index as i
+from flyq.protocol.messages import log as lm
+from flyq.protocol.messages import offset as o
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.support.group_rig import PlayedMember, fetch_offsets, fold_of, logs_follow, settle, state_of
@@ -472,7 +472,7 @@ async def test_deleted_records_are_no_lag(rig: Any) -> None:
 
 
 async def test_groups_come_in_pages(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.broker.handlers.group_admin.PAGE_GROUPS", 3)
+    monkeypatch.setattr("flyq.broker.native.handlers.group_admin.PAGE_GROUPS", 3)
     topic_id = await topic(rig, 1)
     ids = [b"g/%d\xff" % n for n in range(7)]
     for group in ids:

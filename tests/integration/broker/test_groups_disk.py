@@ -12,15 +12,15 @@ import pytest
 
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
-from flyq.broker import offsets_logs
-from flyq.broker.offsets_logs import OffsetsLogs
-from flyq.host.sim_filesystem import SimFileSystem
-from flyq.metadata.group_image import OFFSETS_TOPIC, GroupsImage
+from flyq.broker.groups import offsets_logs
+from flyq.broker.groups.offsets_logs import OffsetsLogs
+from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.model.errors import NotReady
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 from tests.support.group_rig import PlayedMember, fetch_offsets, logs_follow, read_log, settle
+from tests.support.sim_filesystem import SimFileSystem
 
 CONFIG = BrokerConfig(
     broker=BrokerSection(data_dir="/data"), listen=ListenSection(port=0), storage=StorageSection(reserve_bytes=0)

@@ -28,7 +28,7 @@ from flyq.model.errors import (
 )
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 
 
 @pytest.mark.parametrize("clean", [True, False])

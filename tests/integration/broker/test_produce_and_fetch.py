@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.handlers import fetch_wait
+from flyq.broker.native.handlers import fetch_wait
 from flyq.model.errors import (
     CorruptBatch,
     FencedLeaderEpoch,
@@ -22,13 +22,13 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.protocol import apis
-from flyq.protocol import log_messages as lm
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import log as lm
 from flyq.records.builder import build_batch
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, stamp_producer
 from flyq.records.message import Message
 from flyq.records.reader import read_records
-from flyq.replica.shell import Pending
+from flyq.replica.driver import Pending
 from tests.support.timeouts import LONG_MS
 
 

@@ -12,14 +12,14 @@ import pytest
 
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, LimitsSection, ListenSection
-from flyq.host.sim_filesystem import SimFileSystem
 from flyq.model.limits import MIB
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
-from flyq.security.validators import RULES
+from flyq.security.validation.validators import RULES
+from tests.support.sim_filesystem import SimFileSystem
 
 BUDGET = 4 * MIB
 

@@ -17,7 +17,7 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 
 
 async def create(rig: Any, *topics: m.NewTopic, **fields: Any) -> list[m.TopicResult]:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flyq.cli.root import run
-from flyq.metadata.commands import UncleanRecover
+from flyq.metadata.commands.commands import UncleanRecover
 from tests.support.admin_brokers import AdminBrokers
 from tests.support.commands import Result
 

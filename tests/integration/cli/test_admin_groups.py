@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from flyq import sync
-from flyq.cli.group_names import id_text
+from flyq.cli.common.group_names import id_text
 from tests.support.commands import Flyq, Spawn, read_line, stop
 
 WAIT_SECONDS = 30.0

@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli import demo, local_cluster
-from flyq.cli.demo_files import source_files, split_lines
+from flyq.cli import local_cluster
+from flyq.cli.common.runtime import loop_factory
+from flyq.cli.demo import __main__
+from flyq.cli.demo.files import source_files, split_lines
 from flyq.cli.local_cluster import LocalCluster
-from flyq.cli.runtime import loop_factory
 from flyq.model.errors import FlyqError
 from tests.support.commands import environment, read_line
 from tests.support.source_tree import source_tree
@@ -24,7 +25,7 @@ from tests.support.source_tree import source_tree
 def test_there_and_back(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     source_tree(tmp_path, 500, lines=200)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        assert runner.run(demo.run(str(tmp_path))) == 0
+        assert runner.run(__main__.run(str(tmp_path))) == 0
     out, err = capfd.readouterr()
     count = sum(max(1, len(split_lines(file.data))) for file in source_files(str(tmp_path)))
     assert out.splitlines()[-3:] == [
@@ -75,7 +76,7 @@ def test_brokers_that_do_not_start_are_told(
     broken.write_text("#!/bin/sh\necho out of order >&2\nexit 7\n")
     broken.chmod(0o755)
     monkeypatch.setattr(local_cluster.sys, "executable", str(broken))
-    assert demo.main() == 1
+    assert __main__.main() == 1
     err = capfd.readouterr().err
     assert re.search(r"demo: error: broker \d ended by itself with exit code 7", err)
     assert "-- broker 1\nout of order\n-- broker 2" in err

@@ -10,7 +10,7 @@ import urllib.request
 import pytest
 
 import flyq as flyq_client
-from flyq.cli import exporter_look
+from flyq.cli.exporter import snapshot
 from flyq.host.ports import free_ports
 from flyq.model.ids import TopicPartition
 from tests.support.commands import Flyq, Spawn, read_line, stop
@@ -90,7 +90,7 @@ def test_a_cluster_that_is_away(spawn: Spawn) -> None:
 
 async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, most in (("MOST_PARTITIONS", 2), ("MOST_POSITIONS", 5), ("MOST_READS", 2)):
-        monkeypatch.setattr(exporter_look, name, most)
+        monkeypatch.setattr(snapshot, name, most)
     async with flyq_client.connect(address) as client:
         async with client.producer() as producer:
             for partition in range(3):
@@ -98,7 +98,7 @@ async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch
         starts = [{TopicPartition(topic, partition): at for partition in range(3)} for at in (0, 1)]
         for number, offsets in enumerate(starts):
             await client.admin.reset_group_offsets(f"{topic}-{number}", offsets)
-        looker = exporter_look.Looker(exporter_look.chosen(topic, "", f"{topic}-.", ""))
+        looker = snapshot.Looker(snapshot.chosen(topic, "", f"{topic}-.", ""))
         known = []
         for _ in range(3):
             look = await looker.look(client)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.exit_codes import UNHEALTHY
+from flyq.cli.common.exit_codes import UNHEALTHY
 from tests.support.commands import environment
 
 ROOT = Path(__file__).parents[3]

@@ -13,12 +13,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from flyq.cli.exit_codes import FAILED, OK, PARTLY_FAILED, UNHEALTHY
+from flyq.cli.common.exit_codes import FAILED, OK, PARTLY_FAILED, UNHEALTHY
 from flyq.cli.root import run
-from flyq.client.connection import Connection
+from flyq.client.cluster.connection import Connection
 from flyq.protocol import apis
-from flyq.protocol import security_messages as security
-from flyq.protocol.cluster_messages import PartitionDescription
+from flyq.protocol.messages import security
+from flyq.protocol.messages.cluster import PartitionDescription
 from tests.support.cluster import ProcessCluster
 from tests.support.timeouts import LONG_SECONDS
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import flyq
 from flyq.model.errors import DeliveryTimeout, FlyqError
-from flyq.security.certificates import create_authority, issue_node
-from flyq.security.identity import Identity
+from flyq.security.tls.certificates import create_authority, issue_node
+from flyq.security.tls.identity import Identity
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.commands import environment
 from tests.support.traffic import Traffic

@@ -16,9 +16,9 @@ from flyq.model import errors
 from flyq.model.limits import MAX_GROUP_MEMBERS, MIB
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import group_messages as g
-from flyq.protocol import messages as m
-from flyq.protocol import offset_messages as o
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import group as g
+from flyq.protocol.messages import offset as o
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.group_rig import PlayedMember, settle
 

@@ -14,8 +14,8 @@ from flyq import ConsumerRecord, TopicPartition
 from flyq.client.api import Client
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import messages as m
-from flyq.protocol.lookup_messages import LookupPartition, LookupRequest
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages.lookup import LookupPartition, LookupRequest
 from flyq.records.reader import read_records
 from tests.support.cluster import Node, ProcessCluster
 

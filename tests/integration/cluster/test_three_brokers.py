@@ -16,11 +16,11 @@ import pytest
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, load_config
 from flyq.app.new_cluster import make_plan, write_cluster
-from flyq.broker.health import not_ready
+from flyq.broker.monitoring.health import not_ready
 from flyq.client.api import Client, connect
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError, ForeignFolder, NotAvailable, NotReady, TopicExists, UnknownTopic
-from flyq.replica import isr
+from flyq.replica.core import isr
 from tests.support.timeouts import HANG_SECONDS, LONG_SECONDS
 
 IDS = (1, 2, 3)

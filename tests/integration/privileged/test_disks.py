@@ -81,7 +81,7 @@ async def test_what_is_acknowledged_survives_power_cuts(disk: LoopDisk, broker: 
             before = len(acked)
             async with client.producer(delivery_timeout_ms=3000) as producer:
 
-                async def send(producer: flyq.client.producer.Producer) -> None:
+                async def send(producer: flyq.client.producer.producer.Producer) -> None:
                     nonlocal number
                     while True:
                         number += 1

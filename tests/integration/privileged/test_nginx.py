@@ -17,8 +17,8 @@ import flyq
 from flyq.host.ports import free_ports
 from flyq.model.errors import AuthenticationFailed
 from flyq.net.client import ClientConnection
-from flyq.security.certificates import KeyPair, issue_node
-from flyq.security.identity import Identity
+from flyq.security.tls.certificates import KeyPair, issue_node
+from flyq.security.tls.identity import Identity
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.commands import ROOT
 from tests.support.debian import fetch, require_packages, unpack

@@ -14,10 +14,10 @@ import pytest
 
 from flyq.model.cbor import encode as encode_cbor
 from flyq.model.limits import MAX_RAFT_MESSAGE, MAX_RAFT_STRANGERS
+from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, encode_frame
+from flyq.net.peer.transport import Hello, encode_hello
 from flyq.raft import messages
-from flyq.raft.transport import Hello, encode_hello
-from flyq.raft.transport_frame import KIND_HELLO, KIND_MESSAGE, encode_frame
-from flyq.security.peer_tls import load_peer_tls
+from flyq.security.tls.peer_tls import load_peer_tls
 from tests.support.raft_cluster import CLUSTER, Load, NodeProcess, RaftCluster
 from tests.support.raft_pki import TestAuthority
 

@@ -15,12 +15,12 @@ from flyq.host.names import HostAddress
 from flyq.model.cbor import encode
 from flyq.model.errors import ConfigError, MalformedCbor
 from flyq.model.limits import MAX_RAFT_FRAME, MAX_RAFT_STRANGERS, MAX_RAFT_UNSENT
-from flyq.raft.transport import Hello, Refusal, encode_hello
-from flyq.raft.transport_frame import KIND_HELLO, KIND_MESSAGE, KIND_PING, FrameReader, encode_frame
-from flyq.raft.transport_settings import RAFT
-from flyq.raft.transport_tls import Address, TlsTransport
-from flyq.security.identity import Identity
-from flyq.security.peer_tls import PeerTls
+from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, KIND_PING, FrameReader, encode_frame
+from flyq.net.peer.settings import RAFT
+from flyq.net.peer.tls import Address, TlsTransport
+from flyq.net.peer.transport import Hello, Refusal, encode_hello
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTls
 from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
 
@@ -412,7 +412,7 @@ async def test_a_node_that_started_anew_takes_the_place_of_its_dead_link(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The machine of the first life lost its power: its link looks alive and answers nothing."""
-    monkeypatch.setattr("flyq.raft.transport_tls.CHALLENGE_TIMEOUT", 0.3)
+    monkeypatch.setattr("flyq.net.peer.tls.CHALLENGE_TIMEOUT", 0.3)
     transport, events = await net.node(0, [1])
     _, writer = await net.dial(transport.port, net.authority.tls(1))
     writer.write(encode_frame(KIND_HELLO, encode_hello(Recorder(1, b"A" * 16).hello)))

@@ -16,16 +16,16 @@ from msgspec.structs import replace
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, BrokerUnreachable, ConfigError, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PAYLOAD, MAX_PEER_UNSENT
-from flyq.raft import transport_tls
-from flyq.raft.transport import Hello, Refusal, encode_hello
-from flyq.raft.transport_frame import KIND_HELLO, KIND_MESSAGE, encode_frame, frame_head
-from flyq.raft.transport_tls import Address
-from flyq.replica.messages import PartitionPush, PeerFrame
-from flyq.replica.peer_network import PEER, PEER_PROTOCOL, PeerNetwork
-from flyq.replica.peer_wire import PeerKind, encode_message
-from flyq.security.certificates import create_authority, issue_node
-from flyq.security.identity import Identity
-from flyq.security.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
+from flyq.net.peer import tls as transport_tls
+from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, encode_frame, frame_head
+from flyq.net.peer.tls import Address
+from flyq.net.peer.transport import Hello, Refusal, encode_hello
+from flyq.replica.core.messages import PartitionPush, PeerFrame
+from flyq.replica.peers.network import PEER, PEER_PROTOCOL, PeerNetwork
+from flyq.replica.peers.wire import PeerKind, encode_message
+from flyq.security.tls.certificates import create_authority, issue_node
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls
 from tests.support.closed_port import CLOSED_PORT
 from tests.support.raft_pki import TestAuthority
 from tests.support.timeouts import LONG_SECONDS
@@ -471,7 +471,7 @@ async def test_nothing_is_deciphered_before_the_certificate_is_judged(
     secure: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """R4: bytes of a good TLS connection with a foreign identity reach no parser."""
-    from flyq.raft import transport_frame
+    from flyq.net.peer import frame as transport_frame
 
     def parsed(_: object) -> None:
         raise AssertionError("it was looked at")

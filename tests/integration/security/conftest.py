@@ -17,12 +17,12 @@ from flyq.app.broker import Broker
 from flyq.app.config import ClientSection, load_config, load_settings
 from flyq.app.new_cluster import make_plan, write_cluster
 from flyq.client.api import Client
-from flyq.client.bootstrap import Address
-from flyq.client.login import Login, open_connection
+from flyq.client.cluster.bootstrap import Address
+from flyq.client.cluster.login import Login, open_connection
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
 from flyq.net.client import ClientConnection
-from flyq.security.port_tls import client_tls
+from flyq.security.tls.port_tls import client_tls
 from tests.support.loops import ASYNCIO, FACTORIES
 
 

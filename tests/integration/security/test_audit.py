@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from flyq.client.login import Login
+from flyq.client.cluster.login import Login
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.security import Acl, Operation, ResourceKind
-from flyq.security.audit import CHANGE, DENIED, LOGIN, STARTED, STOPPED, read_line, verify
-from flyq.security.audit_files import contents
+from flyq.security.audit.files import contents
+from flyq.security.audit.log import CHANGE, DENIED, LOGIN, STARTED, STOPPED, read_line, verify
 
 PAYLOAD, KEY, HEADER = b"payload-4111-1111", b"key-of-a-customer", b"value-of-a-header"
 WRONG = "not-the-password"

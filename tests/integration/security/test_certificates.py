@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from flyq.client.login import Login
+from flyq.client.cluster.login import Login
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol import messages as m
-from flyq.security.certificates import NODE_DAYS, KeyPair, create_authority, issue_node
-from flyq.security.identity import Identity
-from flyq.security.port_tls import client_tls
+from flyq.protocol.messages import core as m
+from flyq.security.tls.certificates import NODE_DAYS, KeyPair, create_authority, issue_node
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.port_tls import client_tls
 
 NOW = datetime.datetime.now(datetime.UTC)
 LONG_AGO = NOW - datetime.timedelta(days=NODE_DAYS + 2)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.cli.doctor_facts import look
-from flyq.cli.runtime import make_target
+from flyq.cli.common.runtime import make_target
+from flyq.cli.doctor.facts import look
 
 
 async def test_a_bundle_has_metrics_whoever_asks_by_whatever_he_has(secure: Any) -> None:

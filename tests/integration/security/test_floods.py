@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flyq.model.limits import MAX_HANDSHAKES
-from flyq.net.tls_door import TlsDoor
+from flyq.net.tls_acceptor import TlsDoor
 
 MANY = 2 * MAX_HANDSHAKES
 

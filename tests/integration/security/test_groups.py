@@ -11,7 +11,7 @@ from flyq.model.errors import NotAuthorized
 from flyq.model.ids import TopicPartition
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.group_messages import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 
 async def test_who_may_no_longer_read_loses_his_partitions(secure: Any) -> None:

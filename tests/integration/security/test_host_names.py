@@ -15,7 +15,7 @@ from flyq.cli.root import run
 from flyq.host.ports import free_ports
 from flyq.model.errors import BrokerUnreachable, UsageError
 from flyq.net.client import ClientConnection
-from flyq.security.port_tls import client_tls
+from flyq.security.tls.port_tls import client_tls
 
 
 @pytest.mark.parametrize("secured", [True, False])

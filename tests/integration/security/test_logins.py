@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from flyq.client.login import Login
+from flyq.client.cluster.login import Login
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, ConnectionLost, FlyqError, NotAuthorized
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol import messages as m
-from flyq.protocol.authenticate_messages import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
-from flyq.security.endpoint import endpoint_binding
-from flyq.security.scram import ChannelBinding, ScramClient
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
+from flyq.security.authn.scram import ChannelBinding, ScramClient
+from flyq.security.tls.channel_binding import endpoint_binding
 
 NONCE = "a-nonce-that-is-long-enough"
 WITHIN = 60

@@ -11,7 +11,7 @@ from flyq.model.errors import InvalidRequest, QuotaExceeded
 from flyq.model.limits import KIB
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.producer_messages import InitProducerIdRequest
+from flyq.protocol.messages.producer import InitProducerIdRequest
 
 ALL = (Operation.WRITE, Operation.READ, Operation.CREATE)
 

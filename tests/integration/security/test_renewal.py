@@ -16,7 +16,7 @@ from flyq.app.config import load_config
 from flyq.app.new_cluster import make_plan, write_cluster
 from flyq.cli.root import run
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.security.certificates import create_authority
+from flyq.security.tls.certificates import create_authority
 from tests.support.commands import start
 from tests.support.recipes import recipe
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq import Retry, TopicPartition, sync
-from flyq.client import leaders
+from flyq.client.cluster import leaders
 from flyq.model.errors import HandlerFailed, NotLeader
 from tests.integration.sync.conftest import Program
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flyq import OffsetAndMetadata, RebalanceListener, Retry, TopicPartition, sync
-from flyq.client.group_consumer import GroupConsumer
+from flyq.client.group.consumer import GroupConsumer
 from flyq.model import errors as e
 from tests.integration.sync.conftest import Program
 

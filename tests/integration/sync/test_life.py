@@ -113,8 +113,8 @@ def test_tracebacks_lead_to_both_sides(client: sync.Client) -> None:
         client.admin.alter_configs("nowhere", {"retention.ms": "7d"})
     text = "".join(traceback.format_exception(caught.value))
     assert "test_tracebacks_lead_to_both_sides" in text
-    assert "flyq/client/admin.py" in text
-    assert text.index("test_tracebacks") < text.index("flyq/client/admin.py")
+    assert "flyq/client/admin/admin.py" in text
+    assert text.index("test_tracebacks") < text.index("flyq/client/admin/admin.py")
 
 
 def test_a_client_that_nobody_holds_is_closed(address: str) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.index_strategy import Candidate, Wants
+from flyq.storage.segment.index_strategy import Candidate, Wants
 
 BLOCK = 65536
 
 
 class Aligned:
-    """See `flyq.storage.index_strategy.IndexStrategy`."""
+    """See `flyq.storage.segment.index_strategy.IndexStrategy`."""
 
     def tag(self, config: TopicConfig) -> str:
         return f"aligned:{BLOCK}"

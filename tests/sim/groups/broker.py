@@ -9,17 +9,17 @@ from flyq.groups.commits import Committing, Done
 from flyq.groups.coordinator import Coordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Answer, Moment, Propose
-from flyq.metadata.commands import BrokerEndpoint, Command, RegisterBroker
-from flyq.metadata.delta import delta_between
-from flyq.metadata.group_commands import Commit
-from flyq.metadata.group_delta import GroupsDelta, groups_delta
-from flyq.metadata.group_image import START_OFFSETS_LEVEL
-from flyq.metadata.image import MetadataImage
-from flyq.metadata.reply import Reply
+from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker
+from flyq.metadata.commands.group_commands import Commit
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.image.delta import delta_between
+from flyq.metadata.image.group_delta import GroupsDelta, groups_delta
+from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, OutcomeUnknown
 from flyq.model.ids import PartitionId
-from flyq.protocol.group_messages import GroupHeartbeatRequest
-from flyq.replica.lease import BEAT_SECONDS, Lease
+from flyq.protocol.messages.group import GroupHeartbeatRequest
+from flyq.replica.core.lease import BEAT_SECONDS, Lease
 from tests.sim.groups.logs import OffsetsLog
 
 if TYPE_CHECKING:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.client.group_member import Adopted, Find, GroupMember, Lost, Output, Refused, Revoked, Send, State
+from flyq.client.group.member import Adopted, Find, GroupMember, Lost, Output, Refused, Revoked, Send, State
 from flyq.groups.commits import Done
-from flyq.metadata.group_commands import Commit, CommittedOffset
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.group_commands import Commit, CommittedOffset
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import OffsetConflict
-from flyq.protocol.group_messages import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from tests.sim.groups.broker import partition_there
 
 if TYPE_CHECKING:

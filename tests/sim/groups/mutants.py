@@ -17,17 +17,19 @@ from unittest.mock import patch
 
 import msgspec
 
-from flyq.client.group_member import GroupMember
+from flyq.client.group.member import GroupMember
 from flyq.groups import coordinator_core
 from flyq.groups.active import ActiveGroup
 from flyq.groups.coordinator import Coordinator
 from flyq.groups.members import Live
 from flyq.groups.offsets_log import Step
-from flyq.metadata import broker_commands, controller, coordinators, group_membership, group_offsets, group_replay
-from flyq.metadata import group_snapshot as snapshot
-from flyq.metadata.group_commands import ExpireOffsets, SetMember
-from flyq.metadata.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.tombstones import Tombstones
+from flyq.metadata.commands.group_commands import ExpireOffsets, SetMember
+from flyq.metadata.controller import brokers as broker_commands
+from flyq.metadata.controller import controller, coordinators, group_membership, group_offsets
+from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.image import group_replay
+from flyq.metadata.image.tombstones import Tombstones
+from flyq.metadata.snapshot import group_snapshot as snapshot
 from flyq.model.errors import OK_CODE
 from tests.sim.groups import logs
 from tests.sim.groups.broker import Broker

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flyq.client.group_member import State
-from flyq.metadata import group_commands as g
-from flyq.metadata.commands import AddPartitions, Command, CreateTopic, DeleteTopic
-from flyq.metadata.group_image import (
+from flyq.client.group.member import State
+from flyq.metadata.commands import group_commands as g
+from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic
+from flyq.metadata.image.group_image import (
     START_OFFSETS_LEVEL,
     GroupsImage,
     GroupState,
@@ -20,9 +20,9 @@ from flyq.metadata.group_image import (
     OffsetsPartition,
     whole_cost,
 )
-from flyq.metadata.group_records import GroupsChanged
+from flyq.metadata.image.group_records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
-from flyq.metadata.snapshot import encode_image
+from flyq.metadata.snapshot.snapshot import encode_image
 from tests.sim.groups.broker import TOMBSTONE_MS
 
 if TYPE_CHECKING:

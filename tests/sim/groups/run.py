@@ -12,7 +12,7 @@ import random
 import sys
 from unittest.mock import patch
 
-from flyq.metadata import group_configs
+from flyq.metadata.image import group_configs
 from tests.sim.groups.faults import Faults
 from tests.sim.groups.world import World
 from tests.sim.seeds import run_seeds, seed_options

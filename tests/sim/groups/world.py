@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import Any
 from zlib import crc32
 
-from flyq.metadata.commands import Command
-from flyq.metadata.reply import Reply
-from flyq.replica.lease import Beat
-from flyq.replica.sessions import TICK_SECONDS, Sessions
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.reply import Reply
+from flyq.replica.core.lease import Beat
+from flyq.replica.liveness.sessions import TICK_SECONDS, Sessions
 from tests.sim.groups.broker import DOWN, Broker
 from tests.sim.groups.consensus import Consensus
 from tests.sim.groups.consumer import Consumer, Stranger

@@ -8,10 +8,9 @@ import zlib
 from collections import deque
 from typing import Any
 
-from flyq.host.sim_filesystem import SimulatedCrash
 from flyq.model.errors import StorageFailed
+from flyq.raft.core.machine import Machine
 from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP
-from flyq.raft.machine import Machine
 from flyq.raft.machine_types import (
     AppendGroup,
     Event,
@@ -27,11 +26,12 @@ from flyq.raft.machine_types import (
     Tick,
     Truncate,
 )
-from flyq.raft.member_store import MemberStore
 from flyq.raft.messages import Message, decode, encode
+from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Checker, Violation, demand
 from tests.sim.raft.config import MS, SECOND, Swarm, swarm
 from tests.sim.raft.node import Node
+from tests.support.sim_filesystem import SimulatedCrash
 
 
 class Cluster:

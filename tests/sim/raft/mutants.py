@@ -15,19 +15,19 @@ from contextlib import nullcontext
 from pysyncobj import SyncObj
 
 from flyq.host.filesystem import FileSystem
-from flyq.raft import store as store_module
-from flyq.raft.elections import Election
-from flyq.raft.follower import Follower
-from flyq.raft.journal import HeaderCheck, Journal
+from flyq.raft.core.elections import Election
+from flyq.raft.core.follower import Follower
+from flyq.raft.core.leader import Leader
+from flyq.raft.core.library import Library, _Journal
+from flyq.raft.core.peers import Peers
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.core.progress import Progress
+from flyq.raft.core.rejoin import Rejoin
 from flyq.raft.journal_format import Entry, scan
-from flyq.raft.leader import Leader
-from flyq.raft.library import Library, _Journal
 from flyq.raft.machine_types import Boot, Step, StoreTerm, Truncate
-from flyq.raft.member_store import MemberStore
-from flyq.raft.peers import Peers
-from flyq.raft.persistent_state import PersistentState
-from flyq.raft.progress import Progress
-from flyq.raft.rejoin import Rejoin
+from flyq.raft.store import store as store_module
+from flyq.raft.store.journal import HeaderCheck, Journal
+from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.run import STEPS, run_seed
 from tests.support.mutation import Edit
 

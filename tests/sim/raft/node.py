@@ -6,8 +6,7 @@ import copy
 import random
 from collections import deque
 
-from flyq.host.sim_filesystem import SimFileSystem
-from flyq.raft.machine import Machine
+from flyq.raft.core.machine import Machine
 from flyq.raft.machine_types import (
     AppendGroup,
     Boot,
@@ -21,9 +20,10 @@ from flyq.raft.machine_types import (
     Step,
     StepDone,
 )
-from flyq.raft.member_store import MemberStore
+from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Disk
 from tests.sim.raft.machine_model import Chain
+from tests.support.sim_filesystem import SimFileSystem
 
 FOLDER = "/d/raft"
 CLUSTER = "simulated"

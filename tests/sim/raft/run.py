@@ -13,8 +13,8 @@ import sys
 import time
 from collections import Counter
 
-from flyq.raft.machine import Machine
-from flyq.raft.member_store import MemberStore
+from flyq.raft.core.machine import Machine
+from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.faults import FaultyCluster
 
 STEPS = 3000

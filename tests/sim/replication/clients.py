@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flyq.metadata.commands import Command
-from flyq.metadata.reply import Reply
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.reply import Reply
 from flyq.model.errors import (
     CorruptLog,
     FlyqError,
@@ -16,8 +16,8 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
-from flyq.replica.leader import Leader
-from flyq.replica.outputs import Answer
+from flyq.replica.core.leader import Leader
+from flyq.replica.core.outputs import Answer
 from tests.sim.replication.producers import Producers, Request
 
 if TYPE_CHECKING:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flyq.metadata.image import PartitionState
+from flyq.metadata.image.image import PartitionState
 from flyq.metadata.machine import Outcome
 from flyq.model.ids import PartitionId
-from flyq.replica.follower import Follower
-from flyq.replica.leader import Leader
-from flyq.storage.log import Log
+from flyq.replica.core.follower import Follower
+from flyq.replica.core.leader import Leader
+from flyq.storage.log.log import Log
 from tests.sim.replication.copies import Copies, Shadow, tail
 from tests.sim.replication.folds import Fold
 from tests.sim.replication.ledger import Batch

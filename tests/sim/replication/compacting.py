@@ -13,16 +13,16 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from flyq.metadata.image import PartitionState
+from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
-from flyq.replica.follower import Follower
-from flyq.storage.compaction import Abandoned, CompactionPass, Prepared
-from flyq.storage.log import Log
+from flyq.replica.core.follower import Follower
+from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, Prepared
+from flyq.storage.log.log import Log
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.commits import Truth
 from tests.sim.replication.copies import Shadow, split

@@ -3,8 +3,8 @@ lost, late, repeated, or committed without the proposer learning of it (R6)."""
 
 from __future__ import annotations
 
-from flyq.metadata.commands import Command, encode_command
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine, Outcome
 
 CLUSTER = "sim"

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from flyq.model.errors import CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.records.header import HEADER, PREFIX_SIZE
-from flyq.replica.leader import Leader
-from flyq.storage.log import Log
+from flyq.replica.core.leader import Leader
+from flyq.storage.log.log import Log
 from tests.sim.replication.folds import Fold
 from tests.sim.replication.ledger import Batch, Ledger
 

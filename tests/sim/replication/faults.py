@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AddPartitions,
     AlterTopicConfigs,
     CreateTopic,
@@ -19,7 +19,7 @@ from flyq.metadata.commands import (
     Resign,
     UncleanRecover,
 )
-from flyq.metadata.image import PartitionState
+from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import StorageFull
 from flyq.model.ids import PartitionId
 from tests.sim.replication.copies import Shadow

@@ -17,20 +17,22 @@ from unittest.mock import patch
 
 import msgspec
 
-from flyq.metadata import broker_commands, controller, partition_commands, topic_commands
-from flyq.metadata.commands import AlterIsr
-from flyq.replica import follower, isr, leader, steps
-from flyq.replica.follower import Follower
-from flyq.replica.leader import Leader
-from flyq.replica.messages import NONE, OK, PartitionAck
-from flyq.replica.outputs import MoveStart
-from flyq.replica.produce import Produce
-from flyq.replica.push import Pusher
-from flyq.replica.replica import Replica
-from flyq.replica.store import Store
-from flyq.storage.life import BrokerLife
+from flyq.metadata.commands.commands import AlterIsr
+from flyq.metadata.controller import brokers, controller, topics
+from flyq.metadata.controller import partitions as partition_commands
+from flyq.replica import steps
+from flyq.replica.core import follower, isr, leader
+from flyq.replica.core.follower import Follower
+from flyq.replica.core.leader import Leader
+from flyq.replica.core.messages import NONE, OK, PartitionAck
+from flyq.replica.core.outputs import MoveStart
+from flyq.replica.core.produce import Produce
+from flyq.replica.core.push import Pusher
+from flyq.replica.core.replica import Replica
+from flyq.replica.core.store import Store
+from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.manager import LogManager
-from flyq.storage.markers import LOSSY_FILE, Marker
 from tests.sim.replication import node, producer_mutants
 from tests.sim.replication.run import STEPS, run_seed
 from tests.sim.replication.switched import MUTANTS, Patches, mutant
@@ -365,19 +367,19 @@ def m0_anybody_is_elected() -> Patches:
                 )
         return after
 
-    for module in (partition_commands, broker_commands):
+    for module in (partition_commands, brokers):
         yield module, "settle_at", unclean
 
 
 @mutant
 def m0_unclean_copies_stay_eligible() -> Patches:
     """M0, M1: the ELR keeps a broker whose copy may have lost something."""
-    settle = broker_commands.settle_at
+    settle = brokers.settle_at
 
     def keep(image: Any, partition: Any, members: Any, min_insync: int, **more: Any) -> Any:
         return settle(image, partition, members, min_insync, **{**more, "unclean": None})
 
-    yield broker_commands, "settle_at", keep
+    yield brokers, "settle_at", keep
 
 
 @mutant
@@ -410,7 +412,7 @@ def m3_incarnations_are_not_compared() -> Patches:
 @mutant
 def m5_m_changes_alone() -> Patches:
     """M5: min.insync.replicas changes without settling."""
-    yield topic_commands, "settle_at", lambda image, partition, members, min_insync, **more: partition
+    yield topics, "settle_at", lambda image, partition, members, min_insync, **more: partition
 
 
 # -- lives and disks --------------------------------------------------------------------------------------------

@@ -10,30 +10,30 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.broker.joining import LEVEL
-from flyq.host.sim_filesystem import SimFileSystem
-from flyq.metadata.delta import delta_between
-from flyq.metadata.image import MetadataImage, TopicState
+from flyq.broker.cluster.registrar import LEVEL
+from flyq.metadata.image.delta import delta_between
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
-from flyq.metadata.records import Record
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
-from flyq.replica.fleet import Fleet
-from flyq.replica.last_words import say_what_may_be_lost
-from flyq.replica.lease import Lease
-from flyq.replica.outputs import Now, Step, Sync
-from flyq.replica.registration import Registration, Stage
-from flyq.replica.sessions import Sessions
+from flyq.replica.core.engine import Fleet
+from flyq.replica.core.lease import Lease
+from flyq.replica.core.outputs import Now, Step, Sync
+from flyq.replica.core.state import Limits, Surroundings
+from flyq.replica.disk_failure import say_what_may_be_lost
+from flyq.replica.liveness.registration import Registration, Stage
+from flyq.replica.liveness.sessions import Sessions
 from flyq.replica.steps import perform
-from flyq.replica.surroundings import Limits, Surroundings
-from flyq.storage.file_cache import FileCache
+from flyq.storage.datadir.inventory import own_identities
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flush_policy import is_marked_unflushed
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.inventory import own_identities
-from flyq.storage.log import Log
+from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
 from tests.sim.replication.consensus import CLUSTER
+from tests.support.sim_filesystem import SimFileSystem
 
 if TYPE_CHECKING:
     from tests.sim.replication.world import World

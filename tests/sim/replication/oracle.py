@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from flyq.model.ids import PartitionId
-from flyq.replica.leader import Leader
+from flyq.replica.core.leader import Leader
 from tests.sim.replication.commits import Truth
 from tests.sim.replication.copies import Shadow, split
 from tests.sim.replication.folds import folded

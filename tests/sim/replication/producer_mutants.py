@@ -6,19 +6,20 @@ from typing import Any
 
 import msgspec
 
-from flyq.metadata import controller, other_commands
-from flyq.metadata.commands import AllocateProducerIds, BumpProducerEpoch
-from flyq.metadata.reply import Reply
+from flyq.metadata.commands.commands import AllocateProducerIds, BumpProducerEpoch
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller import cluster, controller
 from flyq.model.errors import FencedProducer, FlyqError, OutOfOrderSequence, UnknownProducer
-from flyq.replica.outputs import Answer
-from flyq.replica.produce import Produce
-from flyq.storage import log_append, producer_state, recovery
-from flyq.storage.log_append import LogAppend
-from flyq.storage.log_core import LogCore
-from flyq.storage.log_cut import LogCut
-from flyq.storage.producer_check import judge
-from flyq.storage.producer_evictions import EvictedProducers
-from flyq.storage.producer_state import ProducerState, ProducerTable, SeenBatch
+from flyq.replica.core.outputs import Answer
+from flyq.replica.core.produce import Produce
+from flyq.storage.log import log_append, recovery
+from flyq.storage.log.log_append import LogAppend
+from flyq.storage.log.log_core import LogCore
+from flyq.storage.log.log_cut import LogCut
+from flyq.storage.producers import state as producer_state
+from flyq.storage.producers.evictions import EvictedProducers
+from flyq.storage.producers.sequence_check import judge
+from flyq.storage.producers.state import ProducerState, ProducerTable, SeenBatch
 from tests.sim.replication.switched import Patches, mutant
 
 
@@ -27,7 +28,7 @@ def p1_blocks_of_ids_overlap() -> Patches:
     """P1, M6: a block begins within the one before."""
 
     def overlap(image: Any, index: int, command: Any) -> Any:
-        records, _ = other_commands.allocate_producer_ids(image, index, command)
+        records, _ = cluster.allocate_producer_ids(image, index, command)
         first = max(0, image.producers.next_id - 1)
         return records, Reply({"first": first, "count": command.count})
 
@@ -39,7 +40,7 @@ def p1_epochs_are_given_twice() -> Patches:
     """P1, M6: the epoch of a producer is not raised."""
 
     def same(image: Any, index: int, command: Any) -> Any:
-        records, _ = other_commands.bump_producer_epoch(image, index, command)
+        records, _ = cluster.bump_producer_epoch(image, index, command)
         return records, Reply({"producer_id": command.producer_id, "epoch": command.epoch})
 
     yield controller, "_HANDLERS", {**controller._HANDLERS, BumpProducerEpoch: same}

@@ -15,12 +15,12 @@ from functools import partialmethod
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
-from flyq.metadata.commands import AllocateProducerIds, BumpProducerEpoch, Command
-from flyq.metadata.reply import Reply
+from flyq.metadata.commands.commands import AllocateProducerIds, BumpProducerEpoch, Command
+from flyq.metadata.commands.reply import Reply
 from flyq.model.errors import DuplicateSequence, FencedProducer, OutOfOrderSequence, UnknownProducer
 from flyq.model.ids import PartitionId
-from flyq.replica.outputs import Answer
-from flyq.storage import producer_check, producer_evictions, producer_state
+from flyq.replica.core.outputs import Answer
+from flyq.storage.producers import evictions, sequence_check, state
 
 if TYPE_CHECKING:
     from tests.sim.replication.node import Node
@@ -111,16 +111,16 @@ class Producers:
         """The numbers that the storage counts by are this seed's."""
         mask = self.sequences - 1
         values = [
-            (producer_state, {"SEQUENCES": self.sequences, "SEQUENCE_MASK": mask}),
-            (producer_check, {"SEQUENCE_MASK": mask, "_BEHIND": self.sequences // 2}),
+            (state, {"SEQUENCES": self.sequences, "SEQUENCE_MASK": mask}),
+            (sequence_check, {"SEQUENCE_MASK": mask, "_BEHIND": self.sequences // 2}),
         ]
         if self.expiry < float("inf"):
             expiry = {"PRODUCER_EXPIRY_MS": int(self.expiry * 1000)}
-            values += [(producer_state, expiry), (producer_evictions, expiry)]
+            values += [(state, expiry), (evictions, expiry)]
         with ExitStack() as stack:
             if self.world.oracle.evicts:
-                constructor = partialmethod(producer_state.ProducerTable.__init__, EVICTION_LIMIT)
-                stack.enter_context(patch.object(producer_state.ProducerTable, "__init__", constructor))
+                constructor = partialmethod(state.ProducerTable.__init__, EVICTION_LIMIT)
+                stack.enter_context(patch.object(state.ProducerTable, "__init__", constructor))
             for module, names in values:
                 stack.enter_context(patch.multiple(module, **names))
             yield

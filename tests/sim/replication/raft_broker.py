@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flyq.host.sim_filesystem import SimFileSystem
-from flyq.metadata.commands import Command, encode_command
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import StorageFailed, StorageFull
 from flyq.model.limits import RAFT_DISK_MARGIN
@@ -28,6 +27,7 @@ from flyq.raft.messages import Append, Message
 from tests.sim.replication.consensus import CLUSTER
 from tests.sim.replication.node import DOWN, STARTING, Node
 from tests.sim.replication.raft_consensus import FOLDER, US, Member
+from tests.support.sim_filesystem import SimFileSystem
 
 if TYPE_CHECKING:
     from tests.sim.replication.raft_world import RaftWorld

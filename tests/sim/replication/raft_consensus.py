@@ -10,12 +10,11 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
+from flyq.metadata.commands.reply import Reply
 from flyq.metadata.machine import Outcome
-from flyq.metadata.reply import Reply
 from flyq.model.errors import StorageFailed, StorageFull
+from flyq.raft.core.machine import Machine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
-from flyq.raft.machine import Machine
 from flyq.raft.machine_types import (
     AppendGroup,
     Boot,
@@ -27,11 +26,12 @@ from flyq.raft.machine_types import (
     Step,
     StepDone,
 )
-from flyq.raft.member_store import MemberStore
+from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Checker, Disk, demand
 from tests.sim.raft.machine_model import Chain
 from tests.sim.raft.node import Node as RaftNode
 from tests.sim.replication.consensus import CLUSTER, Consensus
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/raft"
 US = 1_000_000

@@ -8,9 +8,9 @@ from itertools import combinations
 from typing import Any, cast
 from zlib import crc32
 
-from flyq.metadata.commands import Command, decode_command
-from flyq.metadata.controller import handle
-from flyq.metadata.records import Record
+from flyq.metadata.commands.commands import Command, decode_command
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.records import Record
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import Outcome, PeerDown, PeerUp, Result, TransferRequest
 from flyq.raft.messages import Message as RaftMessage

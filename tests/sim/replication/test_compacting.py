@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.storage import log_compact
+from flyq.storage.log import log_compact
 from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST
 

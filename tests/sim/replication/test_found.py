@@ -17,7 +17,7 @@ FOUND = {
     # for ever. `unit/replica/test_follower.py::test_f6_a_start_within_a_batch`.
     "a start within a batch restarts for ever": 55,
     # A flush failed; the next process under the same boot read the page cache, joined the ISR with records that no disk
-    # had, and an acknowledgement counted them. `replica/last_words.py`.
+    # had, and an acknowledgement counted them. `replica/disk_failure.py`.
     "a failed flush is believed by the next life": 378,
     # A copy was to be set aside on a full disk; the follower forgot that it was, and waited for ever.
     "a full disk while a copy is set aside": 1006,

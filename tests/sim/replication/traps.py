@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AlterIsr,
     AlterTopicConfigs,
     Command,
@@ -14,7 +14,7 @@ from flyq.metadata.commands import (
     IsrProposal,
     LedPartition,
 )
-from flyq.metadata.image import PartitionState
+from flyq.metadata.image.image import PartitionState
 from flyq.model.ids import PartitionId
 from tests.sim.replication.network import Message
 from tests.sim.replication.node import UP, Node

@@ -10,18 +10,18 @@ from contextlib import contextmanager
 from typing import Any
 from zlib import crc32
 
-from flyq.host.sim_filesystem import SimulatedCrash
-from flyq.metadata.commands import Command
+from flyq.metadata.commands.commands import Command
 from flyq.model.errors import EngineError, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
-from flyq.replica.messages import decode_frame, encode_frame
-from flyq.replica.sessions import REFUSED_SECONDS
+from flyq.replica.core.messages import decode_frame, encode_frame
+from flyq.replica.liveness.sessions import REFUSED_SECONDS
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.consensus import Consensus
 from tests.sim.replication.network import Message, Network
 from tests.sim.replication.node import DOWN, UP, Node
 from tests.sim.replication.oracle import Oracle
 from tests.sim.replication.traps import Traps
+from tests.support.sim_filesystem import SimulatedCrash
 
 TRACE = 400
 DEEP_EVERY = 200

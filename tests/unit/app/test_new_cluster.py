@@ -16,9 +16,9 @@ from flyq.broker.lifecycle import BrokerCore
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError, StorageFailed, UsageError
-from flyq.raft.member_store import MemberStore
-from flyq.security.scram import password_fits
-from flyq.security.verifier import read_verifier
+from flyq.raft.store.member_store import MemberStore
+from flyq.security.authn.scram import password_fits
+from flyq.security.authn.verifier import read_verifier
 
 LOCAL = ["1@127.0.0.1:7171:7172:7173", "2@127.0.0.1:7271:7272:7273", "3@127.0.0.1:7371:7372:7373"]
 NOW = datetime.datetime.now(datetime.UTC)

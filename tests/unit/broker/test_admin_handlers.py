@@ -9,18 +9,22 @@ from typing import Any
 import msgspec
 import pytest
 
-from flyq.broker.handlers import partitions as handlers
-from flyq.broker.handlers.cluster import DescribeClusterHandler, DescribeRaftHandler, TransferRaftHandler
-from flyq.broker.handlers.configs import AlterConfigsHandler, DescribeConfigsHandler
-from flyq.broker.handlers.partitions import DescribePartitionsHandler, ElectLeadersHandler, RecoverPartitionHandler
-from flyq.metadata.commands import AlterClusterConfigs, ElectPreferred, UncleanRecover
-from flyq.metadata.group_commands import CreateOffsetsTopic
-from flyq.metadata.group_image import OFFSETS_TOPIC
+from flyq.broker.native.handlers import partitions as handlers
+from flyq.broker.native.handlers.cluster import DescribeClusterHandler, DescribeRaftHandler, TransferRaftHandler
+from flyq.broker.native.handlers.configs import AlterConfigsHandler, DescribeConfigsHandler
+from flyq.broker.native.handlers.partitions import (
+    DescribePartitionsHandler,
+    ElectLeadersHandler,
+    RecoverPartitionHandler,
+)
+from flyq.metadata.commands.commands import AlterClusterConfigs, ElectPreferred, UncleanRecover
+from flyq.metadata.commands.group_commands import CreateOffsetsTopic
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model import errors as e
 from flyq.model.ids import PartitionId
 from flyq.protocol import apis
-from flyq.protocol import cluster_messages as c
 from flyq.protocol.codec import decode_message, encode_message
+from flyq.protocol.messages import cluster as c
 from tests.support.metadata_cluster import MetadataCluster
 
 

@@ -7,16 +7,16 @@ import asyncio
 import msgspec
 import pytest
 
-from flyq.broker.handlers.authenticate import AuthenticateHandler
+from flyq.broker.native.handlers.authenticate import AuthenticateHandler
 from flyq.gateway.login import LoginPage
 from flyq.model.errors import AuthenticationFailed, BrokerBusy
 from flyq.model.security import SecurityView, User
 from flyq.protocol import apis
-from flyq.protocol.authenticate_messages import SCRAM, AuthenticateRequest, AuthenticateResponse
+from flyq.protocol.messages.authenticate import SCRAM, AuthenticateRequest, AuthenticateResponse
 from flyq.protocol.request import Peer, Reply, Request
-from flyq.security.attempts import FREE
-from flyq.security.logins import Logins
-from flyq.security.scram import ScramClient, make_credential
+from flyq.security.authn.attempts import FREE
+from flyq.security.authn.logins import Logins
+from flyq.security.authn.scram import ScramClient, make_credential
 
 HERE = "10.0.0.1:5000"
 NONCE = "a-nonce-that-is-long-enough"

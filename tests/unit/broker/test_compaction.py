@@ -6,11 +6,11 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from flyq.broker.handlers.compaction import DescribeCompactionHandler, RunCompactionHandler
+from flyq.broker.native.handlers.compaction import DescribeCompactionHandler, RunCompactionHandler
 from flyq.model.errors import InternalTopic, NotReady, UnknownTopic, UnknownTopicId
 from flyq.protocol import apis
-from flyq.protocol import compaction_messages as k
-from flyq.protocol.messages import PartitionRef
+from flyq.protocol.messages import compaction as k
+from flyq.protocol.messages.core import PartitionRef
 from flyq.protocol.request import Request
 
 

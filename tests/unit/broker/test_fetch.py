@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.handlers.fetch import FetchHandler
+from flyq.broker.native.handlers.fetch import FetchHandler
 from flyq.model.errors import BrokerBusy, CorruptLog, OffsetOutOfRange, UnknownTopicId
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply
 
 

@@ -8,14 +8,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.broker.forward_codec import MAX_BODY, VERSION, decode_forwarded, encode_forwarded
-from flyq.broker.forward_split import Answer, by_leader, by_size, check_sizes, cut, cut_payload, failed, fitting, merge
+from flyq.broker.native.forwarding.codec import MAX_BODY, VERSION, decode_forwarded, encode_forwarded
+from flyq.broker.native.forwarding.split import (
+    Answer,
+    by_leader,
+    by_size,
+    check_sizes,
+    cut,
+    cut_payload,
+    failed,
+    fitting,
+    merge,
+)
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
 from flyq.protocol import apis
-from flyq.protocol import log_messages as lm
-from flyq.protocol import messages as m
 from flyq.protocol.codec import encode_message
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import log as lm
 from flyq.protocol.request import Peer, Request
 
 leaders = st.lists(st.tuples(st.integers(1, 4), st.integers(0, 40)), min_size=1, max_size=12)

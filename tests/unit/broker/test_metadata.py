@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.handlers import metadata, topics_described
-from flyq.broker.handlers.metadata import MetadataHandler
-from flyq.broker.handlers.topics_described import DescribeTopicsHandler
+from flyq.broker.native.handlers import metadata, topics_described
+from flyq.broker.native.handlers.metadata import MetadataHandler
+from flyq.broker.native.handlers.topics_described import DescribeTopicsHandler
 from flyq.model.errors import InvalidName, UnknownTopic
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 
 
 @pytest.mark.parametrize("named", [False, True])

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.handlers.produce import ProduceHandler
+from flyq.broker.native.handlers.produce import ProduceHandler
 from flyq.model.errors import InternalTopic, InvalidRequest, RejectedByValidator, RequestTimedOut, StorageFull
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
-from flyq.security.isolation import Isolation
-from flyq.security.validators import RULES
+from flyq.security.validation.isolation import Isolation
+from flyq.security.validation.validators import RULES
 
 
 def batch(*values: bytes, key: bytes | None = None) -> bytearray:

@@ -9,8 +9,8 @@ import pytest
 
 from flyq.cli.root import run
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.security.audit import CHANGE, DENIED, LOGIN, Event
-from flyq.security.audit_files import AuditLog
+from flyq.security.audit.files import AuditLog
+from flyq.security.audit.log import CHANGE, DENIED, LOGIN, Event
 
 
 @pytest.fixture

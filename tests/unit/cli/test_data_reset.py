@@ -10,15 +10,15 @@ from flyq.cli import data_reset
 from flyq.cli.data_reset import LOCK, MARK, empty_data_folder
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
-from flyq.raft.store import STANDALONE_FILE
-from flyq.storage import disk_room as ballast
-from flyq.storage.checkpoint import CHECKPOINT_FILE
-from flyq.storage.data_folder import FOLDER_META
-from flyq.storage.life import CLEAN_FILE, INCARNATION_FILE
-from flyq.storage.manifest import MANIFEST_FILE, REBUILD_FILE
-from flyq.storage.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE
-from flyq.storage.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
-from flyq.storage.scrub_times import SCRUB_FILE
+from flyq.raft.store.store import STANDALONE_FILE
+from flyq.storage.datadir import disk_reserve as ballast
+from flyq.storage.datadir.checkpoint import CHECKPOINT_FILE
+from flyq.storage.datadir.directory import FOLDER_META
+from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE
+from flyq.storage.datadir.manifest import MANIFEST_FILE, REBUILD_FILE
+from flyq.storage.datadir.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
+from flyq.storage.datadir.scrub_times import SCRUB_FILE
 
 
 def test_a_data_folder_is_emptied(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 import click
 import pytest
 
-from flyq.cli.exit_codes import MEANINGS
+from flyq.cli.common.exit_codes import MEANINGS
 from flyq.cli.root import COMMANDS, root, run
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownTopic
 from flyq.version import __version__

@@ -9,9 +9,9 @@ import pytest
 
 from flyq.app.config import load_settings
 from flyq.app.config_sources import parse_toml
-from flyq.cli.offset_files import FileOffset, csv_text, parse_offsets
-from flyq.cli.record_lines import line_parser, parse_json
-from flyq.cli.secrets import new_password
+from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, parse_offsets
+from flyq.cli.common.secrets import new_password
+from flyq.cli.produce.record_lines import line_parser, parse_json
 from flyq.model.errors import ConfigError, UsageError
 
 ENCODINGS = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

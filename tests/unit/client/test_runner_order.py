@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from flyq import Retry
 from flyq.client.events import Notifier
-from flyq.client.holdings import Holding, Holdings
+from flyq.client.group.assignment import Holding, Holdings
+from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.records import ConsumerRecord
-from flyq.client.runner import Runner, RunSettings
 from flyq.model.errors import HandlerFailed
 
 

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.client.backoff import Backoff
-from flyq.client.bootstrap import Address, parse_bootstrap
+from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.events import KINDS, Notifier, StateEvent
 from flyq.client.settings import ClientSettings, ConsumerSettings, ProducerSettings
 from flyq.model.errors import FlyqError, UnsupportedCodec, UsageError

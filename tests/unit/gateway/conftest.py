@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Callable, Mapping
 
 import pytest
 
-from flyq.broker.health import HealthFacts
+from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts
 from flyq.net.registry import ConnectionRegistry
-from flyq.protocol import messages as m
 from flyq.protocol.apis import API_VERSIONS, METADATA, api_ranges
+from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.telemetry.metrics import Metrics
 from tests.support.loops import FACTORIES

@@ -9,9 +9,9 @@ import pytest
 
 from flyq.model.errors import BrokerUnreachable
 from flyq.protocol import apis
-from flyq.protocol import messages as m
-from flyq.protocol import offset_messages as o
-from flyq.protocol.history_messages import DescribeHistoryResponse, GroupTrend
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import offset as o
+from flyq.protocol.messages.history import DescribeHistoryResponse, GroupTrend
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import hole_batch
 

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.gateway import browsing
-from flyq.gateway.browsing import Filter, Page, Wanted, take, take_before
+from flyq.gateway.rest import browsing
+from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
 from flyq.protocol import apis
-from flyq.protocol import messages as m
+from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import encode_batch
 from flyq.records.header import stamp

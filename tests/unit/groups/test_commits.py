@@ -6,11 +6,11 @@ import pytest
 
 from flyq.groups.commits import BUSY_SECONDS, LINGER_SECONDS, MOST_ENTRIES, Committing
 from flyq.groups.expiry import expired
-from flyq.metadata.buckets import Buckets
-from flyq.metadata.commands import decode_command, encode_command
-from flyq.metadata.group_commands import Commit, CommitOffsets, CommittedOffset
-from flyq.metadata.group_image import GroupState, OffsetEntry, OffsetsPartition
-from flyq.metadata.tombstones import Tombstone, Tombstones
+from flyq.metadata.commands.commands import decode_command, encode_command
+from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset
+from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model.errors import BrokerBusy, InvalidRequest, NotOwner, OutcomeUnknown
 from flyq.model.limits import MAX_OFFSET_METADATA
 

@@ -8,9 +8,9 @@ import pytest
 
 from flyq.groups.active import GATHER_SECONDS
 from flyq.groups.coordinator import Coordinator
+from flyq.groups.join_limiter import BURST, PER_SECOND, Storms
 from flyq.groups.members import NEW_COORDINATOR_SECONDS, Answer, Moment, Propose
-from flyq.groups.storms import BURST, PER_SECOND, Storms
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AddPartitions,
     BrokerEndpoint,
     Command,
@@ -19,9 +19,9 @@ from flyq.metadata.commands import (
     RegisterBroker,
     encode_command,
 )
-from flyq.metadata.delta import delta_between
-from flyq.metadata.group_commands import CreateOffsetsTopic, RemoveMember, SetGroup, SetMember
-from flyq.metadata.group_delta import groups_delta
+from flyq.metadata.commands.group_commands import CreateOffsetsTopic, RemoveMember, SetGroup, SetMember
+from flyq.metadata.image.delta import delta_between
+from flyq.metadata.image.group_delta import groups_delta
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
     BrokerBusy,
@@ -39,7 +39,7 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.group_messages import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 G = b"g"
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from flyq.groups import offsets_log
 from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
-from flyq.metadata.buckets import Buckets
-from flyq.metadata.group_image import GroupState, OffsetEntry, OffsetsPartition
-from flyq.metadata.group_records import GroupsChanged, WrittenOffset
-from flyq.metadata.tombstones import Tombstone, Tombstones
+from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.group_records import GroupsChanged, WrittenOffset
+from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch
 from flyq.records.header import check_batch

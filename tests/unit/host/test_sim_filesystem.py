@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from flyq.host.filesystem import write_durably
-from flyq.host.sim_filesystem import MappedFileTruncated, SimFileSystem, SimulatedCrash
 from flyq.model.errors import DataFolderLocked
+from tests.support.sim_filesystem import MappedFileTruncated, SimFileSystem, SimulatedCrash
 
 SEEDS = range(200)
 

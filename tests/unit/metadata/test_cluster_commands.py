@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AllocateProducerIds,
     AlterClusterConfigs,
     AlterIsr,
@@ -29,9 +29,9 @@ from flyq.metadata.commands import (
     UnfenceBroker,
     encode_command,
 )
-from flyq.metadata.image import MetadataImage, PartitionState
+from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.machine import MetadataMachine, Outcome
-from flyq.metadata.snapshot import decode_image, encode_image
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError, InvalidRequest, MetadataConflict
 from flyq.model.ids import PartitionId
 
@@ -368,7 +368,7 @@ def test_producer_ids_are_given_once() -> None:
 
 
 def test_remembered_epochs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.metadata.other_commands.MAX_REMEMBERED_EPOCHS", 3)
+    monkeypatch.setattr("flyq.metadata.controller.cluster.MAX_REMEMBERED_EPOCHS", 3)
     cluster = Cluster()
     cluster.ok(AllocateProducerIds(1, 10))
     for producer in range(3):

@@ -1,6 +1,6 @@
 """The metadata machine reports the deletions that it has seen, and no others."""
 
-from flyq.metadata.commands import CreateTopic, DeleteTopic, RegisterBroker, encode_command
+from flyq.metadata.commands.commands import CreateTopic, DeleteTopic, RegisterBroker, encode_command
 from flyq.metadata.machine import MetadataMachine
 
 COMMANDS = [RegisterBroker(1, 1, bytes(8), {}), CreateTopic("orders", 1, 1, {}), DeleteTopic(2)]

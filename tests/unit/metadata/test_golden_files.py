@@ -9,19 +9,19 @@ from types import ModuleType
 import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.metadata.commands import decode_command, encode_command
-from flyq.metadata.image import Endpoint, MetadataImage
+from flyq.metadata.commands.commands import decode_command, encode_command
+from flyq.metadata.image.image import Endpoint, MetadataImage
 from flyq.metadata.machine import MetadataMachine
-from flyq.metadata.snapshot import decode_image, encode_image
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError
-from flyq.raft.cluster import ClusterNode
 from flyq.raft.hints import newest_hint
 from flyq.raft.journal_format import JournalHeader, scan
 from flyq.raft.machine_types import RaftConfig
-from flyq.raft.marker import Marker, decode_marker
-from flyq.raft.snapshot import decode_snapshot
+from flyq.raft.node import ClusterNode
 from flyq.raft.standalone import NoPeers
-from flyq.raft.term_file import TermVote, encode_term
+from flyq.raft.store.marker import Marker, decode_marker
+from flyq.raft.store.snapshot import decode_snapshot
+from flyq.raft.store.term_file import TermVote, encode_term
 
 FORMATS = Path(__file__).parents[2] / "formats"
 

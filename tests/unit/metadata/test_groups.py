@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     BrokerEndpoint,
     Command,
     CreateTopic,
@@ -21,7 +21,7 @@ from flyq.metadata.commands import (
     decode_command,
     encode_command,
 )
-from flyq.metadata.group_commands import (
+from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
     CommittedOffset,
@@ -35,13 +35,13 @@ from flyq.metadata.group_commands import (
     SetGroup,
     SetMember,
 )
-from flyq.metadata.group_delta import groups_delta
-from flyq.metadata.group_image import GroupsImage, GroupState, OffsetEntry, whole_cost
-from flyq.metadata.group_records import GroupsChanged
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, whole_cost
+from flyq.metadata.image.group_records import GroupsChanged
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine, Outcome
-from flyq.metadata.reply import Reply
-from flyq.metadata.snapshot import decode_image, encode_image
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import cbor
 from flyq.model.errors import (
     CorruptState,
@@ -362,7 +362,7 @@ def test_o1_many_groups_share_a_command_and_each_is_judged_alone() -> None:
 
 
 def test_what_all_groups_cost_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.metadata.group_draft.MAX_OFFSETS_PARTITION_BYTES", 5_000)
+    monkeypatch.setattr("flyq.metadata.controller.group_draft.MAX_OFFSETS_PARTITION_BYTES", 5_000)
     cluster = with_member(0, 1, 2)
     assert cluster.commit(1, seq=1) is None
     assert cluster.commit(1, seq=1, p=1) is None

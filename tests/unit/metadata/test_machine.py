@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AddPartitions,
     AlterTopicConfigs,
     BrokerEndpoint,
@@ -19,10 +19,10 @@ from flyq.metadata.commands import (
     decode_command,
     encode_command,
 )
-from flyq.metadata.delta import Delta, delta_between
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.image.delta import Delta, delta_between
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
-from flyq.metadata.snapshot import decode_image, encode_image
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, MalformedCbor
 from flyq.model.limits import MAX_COMMAND_BYTES

@@ -5,11 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from flyq.metadata.commands import BrokerEndpoint, Command, RegisterBroker, SetFeatureLevel, encode_command
-from flyq.metadata.machine import MetadataMachine
-from flyq.metadata.reply import Reply
-from flyq.metadata.security_changes import EXPIRED_FOR_MS
-from flyq.metadata.security_commands import (
+from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker, SetFeatureLevel, encode_command
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.commands.security_commands import (
     AclEntry,
     AlterAcls,
     AlterQuota,
@@ -22,6 +20,8 @@ from flyq.metadata.security_commands import (
     Scram,
     SwitchSecurity,
 )
+from flyq.metadata.controller.security import EXPIRED_FOR_MS
+from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
     FlyqError,
     InvalidName,
@@ -32,7 +32,7 @@ from flyq.model.errors import (
     UserExists,
 )
 from flyq.model.security import NO_SECURITY, Operation, ResourceKind, SecurityView
-from flyq.security.authorizer import decide
+from flyq.security.authz.authorizer import decide
 
 SECRET = bytes(range(32))
 SCRAM = Scram(bytes(16), 4096, bytes(32), bytes(32))
@@ -195,7 +195,7 @@ def test_tokens() -> None:
 
 
 def test_tokens_that_expired_long_ago_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.metadata.security_changes.MAX_TOKENS", 2)
+    monkeypatch.setattr("flyq.metadata.controller.security.MAX_TOKENS", 2)
     metadata = guarded()
     metadata.do(CreateUser("ann", 1))
     metadata.do(CreateToken("0" * 16, "ann", SECRET, 5, 100), CreateToken("1" * 16, "ann", SECRET, 5))

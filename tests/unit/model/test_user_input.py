@@ -7,9 +7,9 @@ import pytest
 from flyq.app.config import load_settings
 from flyq.app.config_cluster import parse_member
 from flyq.app.new_cluster import parse_broker
-from flyq.cli.options import parse_topic_configs
+from flyq.cli.common.options import parse_topic_configs
 from flyq.client.retry import Retry
-from flyq.metadata.configs import checked_configs
+from flyq.metadata.controller.configs import checked_configs
 from flyq.model.addresses import parse_address
 from flyq.model.config_input import normalize_config, normalize_group_config
 from flyq.model.errors import ConfigError, InvalidConfig, UsageError

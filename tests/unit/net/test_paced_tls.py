@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from flyq.net.paced_tls import PIECE, PacedTls
-from flyq.net.tls_door import BURST_SECONDS, Pace
+from flyq.net.tls_acceptor import BURST_SECONDS, Pace
 
 
 class Loops:

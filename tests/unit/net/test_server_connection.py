@@ -27,7 +27,7 @@ from flyq.net.server import ServerConnection
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages import (
+from flyq.protocol.messages.core import (
     ApiVersionsResponse,
     FetchRequest,
     FetchResponse,

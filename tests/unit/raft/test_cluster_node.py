@@ -15,7 +15,6 @@ from msgspec.structs import force_setattr
 
 from flyq.host.clock import ManualClock
 from flyq.host.filesystem import DiskUsage
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import (
     BrokerBusy,
     FlyqError,
@@ -27,14 +26,16 @@ from flyq.model.errors import (
     StorageFull,
     UnsupportedLibrary,
 )
-from flyq.raft import cluster as cluster_module
-from flyq.raft import messages, rejoin
-from flyq.raft.cluster import ClusterNode
-from flyq.raft.cluster_disk import DiskWatch
+from flyq.raft import messages
+from flyq.raft import node as cluster_module
+from flyq.raft.core import rejoin
+from flyq.raft.disk_watch import DiskWatch
+from flyq.raft.interfaces import Applied
 from flyq.raft.machine_types import NoteCommit, RaftConfig, Role, Stalled, StepDone
-from flyq.raft.member_store import ACCEPT_LOSS_FILE, MemberStore
-from flyq.raft.seam import Applied
+from flyq.raft.node import ClusterNode
+from flyq.raft.store.member_store import ACCEPT_LOSS_FILE, MemberStore
 from tests.support.raft_hub import Hub
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 TIMEOUT = 20

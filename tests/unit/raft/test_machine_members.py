@@ -6,6 +6,7 @@ import pytest
 
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MAX_COMMAND_BYTES
+from flyq.raft.core.rejoin import ALONE_MS, UNSEEN_TERMS
 from flyq.raft.machine_types import (
     AppendGroup,
     Boot,
@@ -25,7 +26,6 @@ from flyq.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from flyq.raft.rejoin import ALONE_MS, UNSEEN_TERMS
 from tests.support.raft_bench import Bench, ask, chunk, follower, life, log, quiet
 
 # -- proposals (RF13) -----------------------------------------------------------------------------------------------

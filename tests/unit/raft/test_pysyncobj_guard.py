@@ -71,7 +71,7 @@ def test_another_version_is_refused(monkeypatch: pytest.MonkeyPatch, version: st
 def test_the_check_imports_nothing_of_the_library() -> None:
     code = (
         "import sys; from flyq.raft.pysyncobj_guard import check_library; check_library(); "
-        "import flyq.raft.cluster; sys.exit('pysyncobj' in sys.modules)"
+        "import flyq.raft.node; sys.exit('pysyncobj' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
 
@@ -79,7 +79,7 @@ def test_the_check_imports_nothing_of_the_library() -> None:
 def test_cryptography_is_imported_only_when_another_user_of_the_library_needs_it() -> None:
     code = (
         "import sys; from flyq.raft.pysyncobj_guard import defer_encryption; defer_encryption(); "
-        "from flyq.raft.library import syncobj; assert 'cryptography' not in sys.modules; "
+        "from flyq.raft.core.library import syncobj; assert 'cryptography' not in sys.modules; "
         "cipher = syncobj.getEncryptor('password'); assert cipher.decrypt(cipher.encrypt(b'x')) == b'x'"
     )
     subprocess.run([sys.executable, "-c", code], timeout=60, check=True)

@@ -17,16 +17,16 @@ from pysyncobj.dns_resolver import DnsCachingResolver
 
 from flyq.host.clock import ManualClock
 from flyq.host.filesystem import DiskUsage
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import ConfigError, CorruptState, FlyqError, ForeignFolder, StorageFull
 from flyq.model.limits import GIB
+from flyq.raft.interfaces import Applied
 from flyq.raft.journal_format import KIND_COMMAND, Entry, scan
 from flyq.raft.machine_types import AppendGroup, Step
-from flyq.raft.member_store import MemberStore
-from flyq.raft.seam import Applied
 from flyq.raft.standalone import StandaloneNode
-from flyq.raft.store import StandaloneStore, check_mode
+from flyq.raft.store.member_store import MemberStore
+from flyq.raft.store.store import StandaloneStore, check_mode
 from tests.conformance.test_consensus import ListMachine, propose_all
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/raft"
 

@@ -11,19 +11,19 @@ import pytest
 from flyq.host.clock import ManualClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.metadata.delta import Delta, Moved
-from flyq.metadata.image import MetadataImage, PartitionState, TopicState
+from flyq.metadata.image.delta import Delta, Moved
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, LogClosed
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
-from flyq.replica.lease import EndlessLease
+from flyq.replica.core.lease import EndlessLease
+from flyq.replica.core.state import Surroundings
+from flyq.replica.driver import ReplicaShell
 from flyq.replica.partition import Partition
-from flyq.replica.shell import ReplicaShell
-from flyq.replica.surroundings import Surroundings
-from flyq.storage.file_cache import FileCache
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
-from flyq.storage.identity import PartitionIdentity
 from flyq.storage.manager import LogManager
 
 CLUSTER = "test-cluster"

@@ -11,14 +11,14 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.app.config_cluster import PeerSection
 from flyq.model.limits import MIB
-from flyq.replica import links
-from flyq.replica.fleet import Fleet
-from flyq.replica.links import CATCH_UP_BYTES, ROOM_SECONDS, TURN_SECONDS, Link
-from flyq.replica.messages import GAP, PartitionPush, PeerFrame, pushed_batches
-from flyq.replica.outputs import Now
-from flyq.replica.progress import RESEND_SECONDS
+from flyq.replica.core import links
+from flyq.replica.core.engine import Fleet
+from flyq.replica.core.links import CATCH_UP_BYTES, ROOM_SECONDS, TURN_SECONDS, Link
+from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame, pushed_batches
+from flyq.replica.core.outputs import Now
+from flyq.replica.core.progress import RESEND_SECONDS
 from flyq.replica.steps import perform
-from flyq.storage.producer_snapshot import decode_snapshot
+from flyq.storage.producers.snapshot import decode_snapshot
 from tests.support.replicas import Bench
 
 RATE = 256 * 1024

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.replica.leader import Leader
-from flyq.replica.progress import Progress
+from flyq.replica.core.leader import Leader
+from flyq.replica.core.progress import Progress
 from tests.unit.replica.test_partition import outcome, produce
 
 if TYPE_CHECKING:

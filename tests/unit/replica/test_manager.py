@@ -12,7 +12,7 @@ import pytest
 
 from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFile, OsFileSystem
-from flyq.metadata.commands import (
+from flyq.metadata.commands.commands import (
     AddPartitions,
     AlterClusterConfigs,
     AlterTopicConfigs,
@@ -22,10 +22,10 @@ from flyq.metadata.commands import (
     RegisterBroker,
     UncleanRecover,
 )
-from flyq.metadata.controller import handle
-from flyq.metadata.delta import delta_between
-from flyq.metadata.image import MetadataImage, TopicState
-from flyq.metadata.replay import replay
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.delta import delta_between
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.replay import replay
 from flyq.model.errors import (
     BrokerShuttingDown,
     FlyqError,
@@ -41,14 +41,14 @@ from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
 from flyq.records.validation import check_produced
+from flyq.replica.core.outputs import Answer
 from flyq.replica.manager import PartitionManager
-from flyq.replica.outputs import Answer
 from flyq.replica.partition import Partition
-from flyq.storage.file_cache import FileCache
-from flyq.storage.log import Log
+from flyq.storage.datadir.manifest import Manifest
+from flyq.storage.datadir.markers import Marker
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
-from flyq.storage.manifest import Manifest
-from flyq.storage.markers import Marker
 
 CLUSTER = "test-cluster"
 BROKER = 1

@@ -25,10 +25,10 @@ from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
-from flyq.replica.leader import FULL_SECONDS
-from flyq.replica.outputs import Answer
+from flyq.replica.core.leader import FULL_SECONDS
+from flyq.replica.core.outputs import Answer
+from flyq.replica.core.state import Limits
 from flyq.replica.partition import Partition
-from flyq.replica.surroundings import Limits
 from tests.unit.replica.conftest import Bench
 
 ALL = -1

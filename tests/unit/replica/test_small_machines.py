@@ -7,21 +7,21 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.commands import CreateTopic, FenceBroker, RegisterBroker, UnfenceBroker, encode_command
-from flyq.metadata.image import MetadataImage
+from flyq.metadata.commands.commands import CreateTopic, FenceBroker, RegisterBroker, UnfenceBroker, encode_command
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_PAYLOAD
-from flyq.replica.isr import InSync, may_join, must_leave
-from flyq.replica.lease import Beat, Lease
-from flyq.replica.links import FRAME_BYTES, UNREACHED_SECONDS, Link
-from flyq.replica.messages import NONE, PartitionAck, PartitionPush, PeerFrame
-from flyq.replica.preferred import Preferred
-from flyq.replica.progress import Progress
-from flyq.replica.quorum import new_high_watermark, quorum
-from flyq.replica.registration import Registration, Stage
-from flyq.replica.sessions import SESSION_SECONDS, Sessions
-from flyq.replica.throttle import Throttle
+from flyq.replica.core.isr import InSync, may_join, must_leave
+from flyq.replica.core.lease import Beat, Lease
+from flyq.replica.core.links import FRAME_BYTES, UNREACHED_SECONDS, Link
+from flyq.replica.core.messages import NONE, PartitionAck, PartitionPush, PeerFrame
+from flyq.replica.core.progress import Progress
+from flyq.replica.core.quorum import new_high_watermark, quorum
+from flyq.replica.core.throttle import Throttle
+from flyq.replica.liveness.preferred import Preferred
+from flyq.replica.liveness.registration import Registration, Stage
+from flyq.replica.liveness.sessions import SESSION_SECONDS, Sessions
 
 
 def metadata(brokers: int = 3) -> MetadataMachine:

@@ -16,9 +16,9 @@ from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Found, Query, search
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.log.log import Log
 
 KEY = index_fields("key")
 

@@ -10,9 +10,9 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import iter_headers
 from flyq.records.reader import read_records
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log
-from flyq.storage.log_types import AppendResult, RecoveryPoint
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import AppendResult, RecoveryPoint
+from flyq.storage.log.log import Log
 
 IDENTITY = PartitionIdentity("cluster", 7, "orders", 0)
 NOW = 1_700_000_000_000

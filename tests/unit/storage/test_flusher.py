@@ -9,17 +9,17 @@ from queue import SimpleQueue
 import pytest
 
 from flyq.host.clock import ManualClock
-from flyq.host.sim_filesystem import SimFileSystem
 from flyq.model.errors import LogClosed, StorageFailed
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
-from flyq.storage.file_cache import FileCache
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.flusher import SYNC_ALL_FROM, Flusher
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.log import Log as StoredLog
-from flyq.storage.log_types import RecoveryPoint
+from flyq.storage.log.log import Log as StoredLog
+from tests.support.sim_filesystem import SimFileSystem
 
 WAIT = 10.0
 

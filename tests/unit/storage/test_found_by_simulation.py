@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from flyq.host.clock import ManualClock
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import CorruptLog
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
-from flyq.storage.identity import PartitionIdentity
-from flyq.storage.index_format import OFFSET_ENTRY, OFFSETS, TIMES
-from flyq.storage.log import Log
-from flyq.storage.log_types import RecoveryPoint
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log.log import Log
+from flyq.storage.segment.index_format import OFFSET_ENTRY, OFFSETS, TIMES
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/orders-0"
 IDENTITY = PartitionIdentity("c1", 5, "orders", 0)

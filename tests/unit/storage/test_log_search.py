@@ -11,8 +11,8 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import computed_crc, parse_header
-from flyq.storage.log import Log
-from flyq.storage.scan import DELTA
+from flyq.storage.log.log import Log
+from flyq.storage.segment.scan import DELTA
 from tests.unit.storage.log_helpers import NOW, batch, check_dense, config, fill, new_log, put, reopen
 
 FAR = 1 << 60

@@ -12,7 +12,6 @@ import pytest
 
 from flyq.host.clock import ManualClock, SystemClock
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.sim_filesystem import SimFileSystem, SimulatedCrash
 from flyq.model.errors import (
     CorruptLog,
     CorruptState,
@@ -29,11 +28,12 @@ from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
 from flyq.records.reader import read_records
-from flyq.storage.file_cache import FileCache
-from flyq.storage.identity import PartitionIdentity, write_identity
-from flyq.storage.log import Log
+from flyq.storage.datadir.open_report import OpenReport
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.identity import PartitionIdentity, write_identity
+from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
-from flyq.storage.open_report import OpenReport
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 CONFIG = TopicConfig()
 NOW = 1_700_000_000_000

@@ -1,0 +1,1 @@
+"""The control plane: consensus, registration and heartbeats."""

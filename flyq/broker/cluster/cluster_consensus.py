@@ -1,0 +1,286 @@
+"""Consensus as handlers use it, on any broker of a cluster: proposals go to whoever leads Raft, and are answered when
+they are applied here. (A node that does not lead refuses: nothing is forwarded behind the caller's back, RF13.)
+
+What was surely not proposed is tried again until the deadline; where that is not sure the caller is told so
+(`OutcomeUnknown`, R6). Nobody leads for some seconds, or until the deadline: `NotAvailable`, and nothing was done.
+
+PROPOSE: body `[1]`, payload the command; answer `[index, payload, code, message, details]`: what its proposer is told.
+BARRIER: body `[1]`; answer `[index]`: everything up to there was committed before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Protocol, TypeVar
+
+from flyq.broker.cluster.applied_wait import AppliedWait
+from flyq.broker.cluster.ballast_proposer import BallastProposer
+from flyq.host.filesystem import Buffer
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import Outcome
+from flyq.model import cbor
+from flyq.model.errors import (
+    BrokerShuttingDown,
+    BrokerUnreachable,
+    ConnectionLost,
+    FlyqError,
+    InvalidRequest,
+    MalformedCbor,
+    NotAvailable,
+    NotLeader,
+    NotReady,
+    OutcomeUnknown,
+    RequestTimedOut,
+)
+from flyq.model.limits import MAX_COMMAND_BYTES
+from flyq.raft.interfaces import Applied, AppliedCallback, Consensus, RestoredCallback
+from flyq.replica.peers.calls import Method
+
+T = TypeVar("T")
+
+VERSION = 1
+DEADLINE_SECONDS = 30.0
+"""Of a caller that names none."""
+PATIENCE_SECONDS = 6.0
+"""Longer than an election and its first mishaps: nobody leads then, and whoever asks should know it."""
+FIRST_PAUSE, LONGEST_PAUSE = 0.02, 0.25
+
+_NOTHING_DONE = (NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable)
+_NOT_KNOWN = (RequestTimedOut, ConnectionLost, OutcomeUnknown)
+
+
+class Calls(Protocol):
+    """The part of the peer network that asks other brokers."""
+
+    async def call(
+        self, peer: int, method: int, body: bytes, payload: Sequence[Buffer] = (), *, timeout: float
+    ) -> tuple[bytes, memoryview]:
+        """The answer. Raises the peer's error, `BrokerUnreachable` (nothing was sent), or `RequestTimedOut` or
+        `OutcomeUnknown` (no answer came)."""
+        ...
+
+
+class RaftNode(Consensus, Protocol):
+    """This broker's node of Raft; `flyq.raft.node.ClusterNode` is the real one."""
+
+    async def led(self) -> int | None:
+        """Waits until a leader is known; None when the node stops before."""
+        ...
+
+
+class ClusterConsensus:
+    """See `raft.seam.Consensus` and the module. All on the loop; subscribes to the node, so make it before the node's
+    `start`. `image` is the newest applied metadata."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        peers: Calls,
+        image: Callable[[], MetadataImage],
+        make_room: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self.node_id = node.node_id
+        self.propose_here = BallastProposer(node, make_room)
+        """To this node only, which has to lead."""
+        self._node = node
+        self._peers = peers
+        self._image = image
+        self._wait = AppliedWait(node)
+
+    # -- as the node ----------------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """See `Consensus.start`."""
+        await self._node.start()
+
+    async def stop(self) -> None:
+        """See `Consensus.stop`."""
+        self._wait.give_up(BrokerShuttingDown("the broker is stopping; the change was agreed on"))
+        await self._node.stop()
+
+    def leader(self) -> int | None:
+        """See `Consensus.leader`."""
+        return self._node.leader()
+
+    def is_leader(self) -> bool:
+        """See `Consensus.is_leader`."""
+        return self._node.is_leader()
+
+    def applied_index(self) -> int:
+        """See `Consensus.applied_index`."""
+        return self._node.applied_index()
+
+    def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None = None) -> None:
+        """See `Consensus.subscribe`."""
+        self._node.subscribe(applied, restored)
+
+    async def take_snapshot(self) -> None:
+        """See `Consensus.take_snapshot`."""
+        await self._node.take_snapshot()
+
+    # -- proposals ------------------------------------------------------------------------------------------
+
+    def within(self, deadline: float) -> Within:
+        """The same for one request, which ends at `deadline` (the loop's time)."""
+        return Within(self, deadline)
+
+    async def propose(self, command: bytes, deadline: float | None = None) -> Applied:
+        """See `Consensus.propose`; `result` is an `Outcome` (of a remote command: its reply, and no records). Also
+        raises `NotAvailable` (nobody leads, nothing was done) and `RequestTimedOut` (it took effect, and is not
+        applied here yet)."""
+        if len(command) > MAX_COMMAND_BYTES:
+            raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(command)}")
+        deadline = _deadline(deadline)
+
+        async def here() -> Applied:
+            async with asyncio.timeout_at(deadline):
+                return await self.propose_here(command)
+
+        async def there(leader: int) -> Applied:
+            body, _ = await self._peers.call(leader, Method.PROPOSE, _ASK, [command], timeout=_left(deadline))
+            return _decode_proposed(body)
+
+        try:
+            applied = await self._ask(here, there, deadline, _NOTHING_DONE)
+        except (*_NOT_KNOWN, TimeoutError) as error:
+            raise OutcomeUnknown(
+                f"no answer came in time from the leader of the metadata ({error or 'it took too long'}); it is not "
+                "known whether the command took effect: read the state again"
+            ) from error
+        if isinstance(applied.result, Reply):
+            await self._wait.until(applied.index, deadline)
+            image = self._image()
+            return Applied(applied.index, Outcome(applied.result, (), image, image))
+        return applied
+
+    async def barrier(self, deadline: float | None = None) -> int:
+        """See `Consensus.barrier`. Asked again whatever happened: it changes nothing."""
+        deadline = _deadline(deadline)
+
+        async def here() -> int:
+            async with asyncio.timeout_at(deadline):
+                return await self._node.barrier()
+
+        async def there(leader: int) -> int:
+            body, _ = await self._peers.call(leader, Method.BARRIER, _ASK, timeout=_left(deadline))
+            return _index_of(_decode(body, 1)[0])
+
+        try:
+            index = await self._ask(here, there, deadline, (*_NOTHING_DONE, *_NOT_KNOWN))
+        except TimeoutError:
+            raise NotAvailable("the leader of the metadata did not answer in time; nothing was done") from None
+        await self._wait.until(index, deadline)
+        return self.applied_index()
+
+    async def _ask(
+        self,
+        here: Callable[[], Awaitable[T]],
+        there: Callable[[int], Awaitable[T]],
+        deadline: float,
+        again: tuple[type[FlyqError], ...],
+    ) -> T:
+        """Ask the leader, and on `again` whoever leads next."""
+        loop = asyncio.get_running_loop()
+        gives_up = min(deadline, loop.time() + PATIENCE_SECONDS)
+        pause, reason = FIRST_PAUSE, "no leader is known"
+        while True:
+            leader = await self._led(gives_up)
+            if leader is not None:
+                try:
+                    return await (here() if leader == self.node_id else there(leader))
+                except again as error:
+                    if isinstance(error, BrokerShuttingDown) and leader == self.node_id:
+                        raise
+                    reason = f"broker {leader}: {error.message}"
+            if loop.time() + pause >= gives_up:
+                raise NotAvailable(
+                    f"the cluster's metadata cannot be changed now: nobody could be asked who leads it ({reason}); "
+                    "nothing was done"
+                )
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, LONGEST_PAUSE)
+
+    async def _led(self, until: float) -> int | None:
+        try:
+            async with asyncio.timeout_at(until):
+                leader = await self._node.led()
+        except TimeoutError:
+            return None
+        if leader is None:
+            raise BrokerShuttingDown("the broker is stopping; nothing was done")
+        return leader
+
+    # -- for other brokers ----------------------------------------------------------------------------------
+
+    async def answer_propose(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+        """PROPOSE: only where Raft is led. Raises as the node's `propose`."""
+        _decode(body, 1)
+        if len(payload) > MAX_COMMAND_BYTES:
+            raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(payload)}")
+        try:
+            applied = await self.propose_here(bytes(payload))
+        except asyncio.CancelledError:  # the network stops: the command is on its way all the same
+            raise OutcomeUnknown("the broker stopped before the command was confirmed; read the state again") from None
+        outcome = applied.result
+        if not isinstance(outcome, Outcome):
+            raise FlyqError(f"a metadata command gave {type(outcome).__name__}")
+        reply = outcome.reply
+        return cbor.encode([applied.index, reply.payload, reply.code, reply.message, reply.details]), ()
+
+    async def answer_barrier(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+        """BARRIER: only where Raft is led. Raises as the node's `barrier`."""
+        _decode(body, 1)
+        return cbor.encode([await self._node.barrier()]), ()
+
+
+class Within:
+    """`ClusterConsensus` with the deadline of one request."""
+
+    def __init__(self, consensus: ClusterConsensus, deadline: float) -> None:
+        self._consensus, self._deadline = consensus, deadline
+
+    async def propose(self, command: bytes) -> Applied:
+        """See `ClusterConsensus.propose`."""
+        return await self._consensus.propose(command, self._deadline)
+
+    async def barrier(self) -> int:
+        """See `ClusterConsensus.barrier`."""
+        return await self._consensus.barrier(self._deadline)
+
+
+_ASK = cbor.encode([VERSION])
+
+
+def _deadline(deadline: float | None) -> float:
+    return asyncio.get_running_loop().time() + DEADLINE_SECONDS if deadline is None else deadline
+
+
+def _left(deadline: float) -> float:
+    return max(0.001, deadline - asyncio.get_running_loop().time())
+
+
+def _decode(body: bytes, size: int) -> list[Any]:
+    """An array of `size`. Raises `MalformedCbor`, `InvalidRequest`."""
+    fields = cbor.decode(body)
+    if type(fields) is not list or len(fields) != size:
+        raise InvalidRequest(f"a call about consensus, or its answer, is an array of {size}")
+    return fields
+
+
+def _index_of(value: object) -> int:
+    if type(value) is not int or not 0 <= value < 2**62:
+        raise InvalidRequest(f"{str(value)[:40]} is no index")
+    return value
+
+
+def _decode_proposed(body: bytes) -> Applied:
+    """Raises `OutcomeUnknown`: an answer that cannot be read is none."""
+    try:
+        index, payload, code, message, details = _decode(body, 5)
+        if type(payload) is not dict or type(code) is not int or type(message) is not str or type(details) is not dict:
+            raise InvalidRequest("the answer to a proposal names index, payload, code, message and details")
+        return Applied(_index_of(index), Reply(payload, code, message, details))
+    except (InvalidRequest, MalformedCbor) as error:
+        raise OutcomeUnknown(f"the answer cannot be read: {error.message}") from error

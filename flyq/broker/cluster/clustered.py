@@ -1,0 +1,226 @@
+"""A broker among others: its node of Raft, its heartbeats, and the network to its peers (B1, B4, B5)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
+from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, Links, Partitions
+from flyq.broker.cluster.membership import Membership
+from flyq.broker.cluster.metadata_watch import MetadataWatch
+from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDoor
+from flyq.broker.cluster.proposals import Proposals
+from flyq.broker.cluster.raft_view import NodeRaft
+from flyq.broker.cluster.registrar import BrokerRegistrar
+from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
+from flyq.model.errors import CorruptState, FlyqError
+from flyq.net.peer.transport import Refusal, Transport
+from flyq.raft.interfaces import Applied
+from flyq.raft.journal_format import RESTORE
+from flyq.raft.machine_types import RaftConfig
+from flyq.raft.node import ClusterNode
+from flyq.replica.core.lease import Lease
+from flyq.replica.driver import FrameSender
+from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.open_report import OpenReport
+
+_log = logging.getLogger("flyq.broker")
+
+REGISTER_SECONDS = 5.0
+"""One attempt to register; then the reason is told and it is tried again."""
+PROPOSAL_SECONDS = 5.0
+"""Of what nobody waits for: it is proposed again by whoever still wants it."""
+
+ANSWER_SECONDS = 2.0
+
+_STRANGERS = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
+
+
+class Network(Calls, FrameSender, Protocol):
+    """Frames and calls between brokers; `flyq.replica.peers.network.PeerNetwork` is the real one."""
+
+    async def start(self, receiver: PeerDoor) -> None: ...
+
+    async def stop(self) -> None: ...
+
+    def connected(self, peer: int) -> bool: ...
+
+    @property
+    def refused(self) -> Counter[Refusal]: ...
+
+
+class ClusterParts(NamedTuple):
+    """What joins a broker to the others: who they are, and the ways to them. `endpoint` is where the peers reach it."""
+
+    voters: tuple[int, ...]
+    raft: Transport
+    network: Network
+    endpoint: BrokerEndpoint
+
+
+class ClusterControlPlane(ControlPlane):
+    """The control plane of a broker that is listed in `cluster.brokers`."""
+
+    def __init__(self, context: ControlPlaneContext, parts: ClusterParts) -> None:
+        super().__init__(context)
+        self._parts = parts
+        self._me = context.broker_id
+        self._others = [voter for voter in parts.voters if voter != self._me]
+        self._node = ClusterNode(
+            context.fs,
+            self._raft_dir,
+            self.machine,
+            parts.raft,
+            cluster_id=context.cluster_id,
+            config=RaftConfig(node_id=context.broker_id, voters=parts.voters),
+            on_failure=context.on_failure,
+            incarnation=context.logs.life.incarnation,
+            clock=context.clock,
+        )
+        self._node.disk.on_sync = context.on_journal_sync
+        self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
+        self.consensus = self._consensus
+        self.raft = NodeRaft(self._node)
+        self.frames = parts.network
+        self.calls = parts.network
+        self.bounded = self._consensus.within
+        self._watch = MetadataWatch(self._node, self.machine, self._me, context.on_failure, self._saw_incarnation)
+        self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
+        self._judgements = Proposals(self._consensus.propose_here)
+        self._membership = Membership(
+            self._node, parts.network, context.clock, lambda: self.machine.image, self._judgements
+        )
+        self._door = PeerDoor(self._membership.peer_refused)
+        self._door.serve(Method.BEAT, self._membership.answer_beat)
+        self._door.serve(Method.PROPOSE, self._consensus.answer_propose)
+        self._door.serve(Method.BARRIER, self._consensus.answer_barrier)
+        self._lease: Lease | None = None
+        self._registrar: BrokerRegistrar | None = None
+        self._joined = self._started = False
+
+    # -- start ----------------------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """See `ControlPlane`. Raft takes part from now on; replication only after `join` (B1)."""
+        context, journal = self._context, f"{self._raft_dir}/journal"
+        if not self._others and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
+            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
+        await super().start()
+        self._started = True
+        await self._parts.network.start(self._door)
+        self._membership.start()
+
+    def follow(self, partitions: Partitions) -> None:
+        """See `ControlPlane`."""
+        super().follow(partitions)
+        self._door.partitions = partitions
+
+    async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
+        """See `ControlPlane`. Heartbeats start first, so that the controller does not fence the new incarnation."""
+        context = self._context
+        registrar = self._registrar = BrokerRegistrar(
+            context.logs,
+            self._me,
+            lambda: self.machine.image,
+            context.clock,
+            lambda command: self._propose(command, REGISTER_SECONDS),
+            make_room=context.make_room,
+            on_raised=self._live,
+        )
+        self._live(context.logs.life)
+        await registrar.join({**endpoints, "peer": self._parts.endpoint}, rack, report)
+        self._joined = True
+        self._watch.registered(context.logs.life)
+        await self._membership.answered(ANSWER_SECONDS)  # or its first requests would find no lease
+        return self._lease
+
+    def _live(self, life: BrokerLife) -> None:
+        """This life has this number (B1, RF19)."""
+        self._node.set_incarnation(life.incarnation)
+        self._lease = Lease(life.incarnation)
+        self._membership.live(self._lease)
+
+    def _saw_incarnation(self, broker: int, incarnation: int) -> None:
+        """RF19. Soon, not now: it may have come in the middle of a turn of the node."""
+        if broker != self._me:
+            asyncio.get_running_loop().call_soon(self._note_incarnation, broker, incarnation)
+
+    def _note_incarnation(self, broker: int, incarnation: int) -> None:
+        if self._started and broker in self._parts.voters:
+            self._node.note_incarnation(broker, incarnation)
+
+    # -- while running --------------------------------------------------------------------------------------
+
+    async def _propose(self, command: bytes, seconds: float) -> Applied:
+        return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)
+
+    def serve(self, method: Method, handler: CallHandler) -> None:
+        """See `ControlPlane`."""
+        self._door.serve(method, handler)
+
+    def not_ready(self) -> Sequence[str]:
+        """See `ControlPlane`."""
+        reasons = []
+        away = [peer for peer in self._others if not self._parts.network.connected(peer)]
+        if not self._in_majority():
+            reasons.append(
+                f"this broker is in touch with {len(self._others) - len(away)} of {len(self._others)} others, not with "
+                f"{', '.join(map(str, away))}: fewer than a majority agree on nothing"
+            )
+        if self._started and not self._node.status().full:
+            reasons.append(
+                "its part of the metadata is being fetched from the others: it was lost, or is too old; all of them "
+                "must answer for that; if one is gone for good, see docs/runbook.md#no-controller"
+            )
+        if not self._joined:
+            reason = self._registrar.reason if self._registrar is not None else "its logs are being recovered"
+            return [*reasons, f"the broker is not registered in the cluster: {reason}"]
+        image = self.machine.image
+        if self._me in image.fenced:
+            reasons.append("the cluster counts this broker as gone: its heartbeats did not reach the metadata's leader")
+        elif self._lease is not None and not self._lease.held(self._context.clock.monotonic()):
+            reasons.append("the metadata's leader does not answer this broker's heartbeats")
+        return reasons
+
+    def links(self) -> Links:
+        """See `ControlPlane`."""
+        network = self._parts.network
+        connected = sum(network.connected(peer) for peer in self._others)
+        return Links(len(self._parts.voters), connected, sum(network.refused[reason] for reason in _STRANGERS))
+
+    def _in_majority(self) -> bool:
+        connected = sum(self._parts.network.connected(peer) for peer in self._others)
+        return 2 * (connected + 1) > len(self._parts.voters)
+
+    # -- the end --------------------------------------------------------------------------------------------
+
+    def has_heirs(self) -> bool:
+        """See `ControlPlane`."""
+        image = self.machine.image
+        live = [broker for broker in self._others if broker in image.brokers and broker not in image.fenced]
+        return self._in_majority() and bool(live)
+
+    async def leave(self, timeout: float) -> None:
+        """See `ControlPlane`. Otherwise its in-sync replicas would delay acknowledgements for a session timeout."""
+        if not self._joined:
+            return
+        self._membership.fall_silent()
+        fence = FenceBroker(self._me, self._context.logs.life.incarnation)
+        try:
+            await self._propose(encode_command(fence), timeout)
+        except FlyqError as error:
+            _log.warning("the others will notice by themselves that this broker is gone: %s", error.message)
+
+    async def stop(self) -> None:
+        """See `ControlPlane`."""
+        await self._membership.stop()
+        await self._judgements.stop()
+        try:
+            await super().stop()
+        finally:
+            await self._parts.network.stop()

@@ -1,0 +1,166 @@
+"""The control plane: a broker's Raft node, the metadata that it applies, and the broker's registration."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from flyq.broker.cluster.metadata_watch import MetadataWatch, Told
+from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
+from flyq.broker.cluster.proposals import Proposals
+from flyq.broker.cluster.raft_view import RaftView, SingleRaft
+from flyq.broker.cluster.registrar import BrokerRegistrar
+from flyq.broker.services.interfaces import Bounded, PeerCalls
+from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
+from flyq.metadata.commands.commands import BrokerEndpoint, Command
+from flyq.metadata.image.delta import Delta
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import MetadataMachine
+from flyq.model.errors import FlyqError
+from flyq.raft.interfaces import Consensus
+from flyq.raft.standalone import StandaloneNode
+from flyq.raft.store.store import mark_standalone
+from flyq.replica.core.lease import Lease
+from flyq.replica.driver import FrameSender
+from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.open_report import OpenReport
+from flyq.storage.manager import LogManager
+
+
+class ControlPlaneContext(NamedTuple):
+    """What a control plane needs from its broker. `on_failure` stops the broker."""
+
+    fs: FileSystem
+    clock: Clock
+    data_dir: str
+    cluster_id: str
+    broker_id: int
+    logs: LogManager
+    on_failure: Callable[[FlyqError], None]
+    make_room: Callable[[], bool]
+    on_journal_sync: Callable[[float], None] = lambda seconds: None
+    """Called with the seconds that each write to the metadata journal took."""
+
+
+class Links(NamedTuple):
+    """Brokers that there should be, this one too; links to others that stand; others that were turned away because they
+    did not show who they are."""
+
+    brokers: int
+    connected: int
+    refused: int
+
+
+class Partitions(FrameReceiver, Protocol):
+    """The partitions of this broker; `flyq.replica.manager.PartitionManager` is the real one."""
+
+    def apply(self, image: MetadataImage, delta: Delta) -> None: ...
+
+
+class ControlPlane(ABC):
+    """Order of calls: `start`, `follow`, `join`, ... `leave`, `stop`. The defaults suit a broker without peers."""
+
+    consensus: Consensus
+    raft: RaftView
+    frames: FrameSender | None = None
+    calls: PeerCalls | None = None
+    bounded: Callable[[float], Bounded] | None = None
+    _watch: MetadataWatch
+    _proposals: Proposals
+
+    def __init__(self, context: ControlPlaneContext) -> None:
+        self._context = context
+        self._raft_dir = f"{context.data_dir}/raft"
+        self.machine = MetadataMachine(context.cluster_id)
+
+    async def start(self) -> None:
+        """Load the metadata and start Raft (B1). Raises as `Consensus.start`, and `ConfigError`."""
+        await self.consensus.start()
+        self._watch.started()
+
+    def follow(self, partitions: Partitions) -> None:
+        """Pass every metadata change, and frames from other brokers, to `partitions`."""
+        self._watch.follow(partitions)
+
+    def tell(self, told: Told) -> None:
+        """Call `told` after every metadata change."""
+        self._watch.tell(told)
+
+    @abstractmethod
+    async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
+        """Register this incarnation (B1). Returns its lease, or None if no other broker can lead."""
+
+    def propose(self, command: Command) -> None:
+        """Propose a command without waiting for the result (R6)."""
+        self._proposals(command)
+
+    def serve(self, method: Method, handler: CallHandler) -> None:  # noqa: B027
+        """Route calls from other brokers to `handler`."""
+
+    def has_heirs(self) -> bool:
+        """Whether another broker can take over the partitions that this one leads."""
+        return False
+
+    async def leave(self, timeout: float) -> None:  # noqa: B027
+        """Notify the other brokers that this one is stopping, after its partitions have new leaders (B4)."""
+
+    async def stop(self) -> None:
+        """Stop Raft; idempotent."""
+        await self._proposals.stop()
+        await self.consensus.stop()
+
+    def not_ready(self) -> Sequence[str]:
+        """The reasons why the broker cannot serve as a member of its cluster."""
+        return ()
+
+    def links(self) -> Links:
+        """The connections to the other brokers."""
+        return Links(1, 0, 0)
+
+
+class StandaloneControlPlane(ControlPlane):
+    """A cluster of one. It has no heartbeats and no lease, so a pause never fences the broker."""
+
+    def __init__(self, context: ControlPlaneContext) -> None:
+        super().__init__(context)
+        self.consensus = node = StandaloneNode(
+            context.fs,
+            self._raft_dir,
+            self.machine,
+            cluster_id=context.cluster_id,
+            on_failure=context.on_failure,
+            node_id=context.broker_id,
+            create=not context.logs.owned,  # with partitions, an empty directory means lost metadata (RF18)
+            clock=context.clock,
+        )
+        node.disk.on_sync = context.on_journal_sync
+        self.raft = SingleRaft(node)
+        self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
+        self._proposals = Proposals(node.propose)
+
+    async def start(self) -> None:
+        """See `ControlPlane`."""
+        await super().start()
+        data_dir = self._context.data_dir
+        with translated(f"marking {data_dir} as standalone", data_dir):
+            await asyncio.to_thread(mark_standalone, self._context.fs, data_dir)
+
+    async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
+        """See `ControlPlane`."""
+        context = self._context
+        registrar = BrokerRegistrar(
+            context.logs,
+            context.broker_id,
+            lambda: self.machine.image,
+            context.clock,
+            self.consensus.propose,
+            make_room=context.make_room,
+            patient=False,
+        )
+        await registrar.join(endpoints, rack, report)
+        self._watch.registered(context.logs.life)
+        return None

@@ -1,0 +1,67 @@
+"""The first command of a cluster that asks who everybody is: its first user, who may do everything.
+
+The broker serves nobody before that is applied here, so there is no moment at which strangers could do anything. All
+brokers of a new cluster propose the same; the first one counts, and later starts find it done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
+from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
+from flyq.metadata.commands.security_commands import SECURITY_LEVEL, Scram, SwitchSecurity
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, OutcomeUnknown
+from flyq.model.limits import KIB
+from flyq.model.text import decode_text
+from flyq.security.authn.verifier import read_verifier
+
+_log = logging.getLogger("flyq.broker")
+
+_PAUSE = 0.2
+
+
+async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSystem, clock: Clock) -> str:
+    """Returns when access control was set up: the user's name, or nothing if that was done before. `path`: the
+    file with the user (`security.verifier`); empty = this cluster is not to ask. Raises `ConfigError` for a file that
+    cannot be used, and what is not worth a retry."""
+    if not path or _is_set(control_plane):
+        return ""
+    try:
+        data = await asyncio.to_thread(fs.read_bytes, path, limit=KIB)
+        name, credential = read_verifier(decode_text(data, "the file").strip())
+    except OSError as error:
+        raise ConfigError(f"{path}, the cluster's first user, cannot be read: {error}") from None
+    except FlyqError as error:
+        raise ConfigError(f"{path}: {error.message}") from None
+    scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
+    switch = SwitchSecurity(True, secrets.token_bytes(32), clock.wall_ms(), name, scram, first=True)
+    while not _is_set(control_plane):
+        level = control_plane.machine.image.feature_level
+        await _try(control_plane, SetFeatureLevel(SECURITY_LEVEL) if level < SECURITY_LEVEL else switch)
+    _log.info("the cluster asks who everybody is; its first user is %s", name)
+    return name
+
+
+def _is_set(control_plane: ControlPlane) -> bool:
+    return control_plane.machine.image.security.index > 0
+
+
+async def _try(control_plane: ControlPlane, command: Command) -> None:
+    try:
+        outcome = (await control_plane.consensus.propose(encode_command(command))).result
+        error = outcome.reply.error() if isinstance(outcome, Outcome) else None
+        if error is not None:
+            raise error
+    except MetadataConflict:
+        return  # another broker was first
+    except FlyqError as error:
+        if not (error.retriable or isinstance(error, OutcomeUnknown)):
+            raise
+        _log.warning("access control cannot be set up yet: %s", error.message)
+        await asyncio.sleep(_PAUSE)

@@ -1,0 +1,211 @@
+"""Who lives (B5): this broker's heartbeats to Raft's leader, and, while this node leads Raft, the judgement of all
+brokers' heartbeats, and leadership given back to first replicas (M8).
+
+One timer. A judge whose own tick came late (the process was stopped, the loop was busy) first hears for a while what
+has arrived meanwhile, then judges with every session extended by all that time. Heartbeats are answered only while this
+node leads Raft for certain: an answer holds the lease of the sender (L9).
+
+BEAT: body `[1, number, incarnation, applied index]`; the answer is `[number]`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Protocol
+
+from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.host.clock import Clock
+from flyq.host.filesystem import Buffer
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.image.image import MetadataImage
+from flyq.model import cbor
+from flyq.model.errors import FlyqError, InvalidRequest, NotLeader
+from flyq.replica.core.lease import LEASE_SECONDS, Beat, Lease
+from flyq.replica.liveness.preferred import SETTLED_SECONDS, Preferred
+from flyq.replica.liveness.sessions import TICK_SECONDS, Sessions
+from flyq.replica.peers.calls import Method
+
+VERSION = 1
+LATE_SECONDS = 0.2
+"""A tick that late means that the process or its loop stood still."""
+GRACE_SECONDS = 0.2
+"""So long it hears the others before it judges them."""
+
+
+class Node(Protocol):
+    """What is asked of this broker's node of Raft."""
+
+    node_id: int
+
+    def leader(self) -> int | None: ...
+
+    def is_leader(self) -> bool: ...
+
+    def applied_index(self) -> int: ...
+
+
+class Membership:
+    """`start` judges when that is this node's to do; `live` begins this broker's own heartbeats. `propose` sends a
+    command on its way from this node alone, without waiting."""
+
+    def __init__(
+        self,
+        node: Node,
+        calls: Calls,
+        clock: Clock,
+        image: Callable[[], MetadataImage],
+        propose: Callable[[Command], None],
+        *,
+        preferred_seconds: float = SETTLED_SECONDS,
+    ) -> None:
+        self._me = node.node_id
+        self._node = node
+        self._calls = calls
+        self._clock = clock
+        self._image = image
+        self._propose = propose
+        self._preferred_seconds = preferred_seconds
+        self._lease: Lease | None = None
+        self._sessions: Sessions | None = None
+        self._preferred = Preferred()
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = 0.0
+        self._judges_from = 0.0
+        self._asked: set[asyncio.Task[None]] = set()
+        self._answered = asyncio.Event()
+        self._stopped = False
+
+    # -- life -----------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Begin to look around."""
+        self._plan(self._clock.monotonic())
+
+    def live(self, lease: Lease) -> None:
+        """Send heartbeats of this life from now on; the lease is told of the answers."""
+        self._lease = lease
+        self._answered = asyncio.Event()
+        self._beat(self._clock.monotonic())
+
+    async def answered(self, timeout: float) -> None:
+        """Returns when a heartbeat of this life was answered, so that it holds its lease, or when the time is over."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._answered.wait()
+
+    def fall_silent(self) -> None:
+        """No more heartbeats: this broker is leaving."""
+        self._lease = None
+
+    async def stop(self) -> None:
+        """Neither live nor judge."""
+        self._stopped = True
+        self._lease = self._sessions = None
+        if self._timer is not None:
+            self._timer.cancel()
+        for task in self._asked:
+            task.cancel()
+        await asyncio.gather(*self._asked, return_exceptions=True)
+
+    def _plan(self, now: float) -> None:
+        self._due = now + TICK_SECONDS
+        self._timer = asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
+
+    def _tick(self) -> None:
+        now = self._clock.monotonic()
+        if now - self._due >= LATE_SECONDS:
+            self._judges_from = now + GRACE_SECONDS
+        try:
+            self._beat(now)
+            self._judge(now)
+        finally:
+            if not self._stopped:
+                self._plan(now)
+
+    # -- this broker's life ---------------------------------------------------------------------------------
+
+    def _beat(self, now: float) -> None:
+        lease, leader = self._lease, self._node.leader()
+        if lease is None or leader is None:
+            return
+        beat = lease.beat(now, self._node.applied_index())
+        if beat is None:
+            return
+        if leader == self._me:
+            if self._heard(self._me, beat, now):
+                self._hold(lease, beat)
+            return
+        task = asyncio.get_running_loop().create_task(self._ask(lease, leader, beat), name="flyq-beat")
+        self._asked.add(task)
+        task.add_done_callback(self._asked.discard)
+
+    async def _ask(self, lease: Lease, leader: int, beat: Beat) -> None:
+        body = cbor.encode([VERSION, *beat])
+        try:
+            answer, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
+            fields: Any = cbor.decode(answer)
+        except FlyqError:
+            return  # the next one goes to whoever leads then
+        if fields == [beat.number]:
+            self._hold(lease, beat)
+
+    def _hold(self, lease: Lease, beat: Beat) -> None:
+        lease.answered(beat.number)
+        if lease is self._lease:
+            self._answered.set()
+
+    # -- the judge ------------------------------------------------------------------------------------------
+
+    def answer_beat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
+        """BEAT. Raises `NotLeader`, `MalformedCbor`, `InvalidRequest`."""
+        beat = decode_beat(body)
+        if not self._heard(peer, beat, self._clock.monotonic()):
+            raise NotLeader("this broker does not lead the cluster's metadata for certain")
+        answered: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
+        answered.set_result((cbor.encode([beat.number]), ()))
+        return answered
+
+    def peer_refused(self, peer: int) -> None:
+        """Its connection was reset and nobody listens there."""
+        if self._sessions is not None:
+            self._sessions.refused(peer, self._clock.monotonic())
+
+    def _heard(self, broker: int, beat: Beat, now: float) -> bool:
+        sessions = self._judging(now)
+        if sessions is None:
+            return False
+        sessions.heard(broker, beat, now)
+        return True
+
+    def _judging(self, now: float) -> Sessions | None:
+        """The judge, while this node leads Raft for certain; a new one for each time that it does."""
+        if self._stopped or not self._node.is_leader():
+            self._sessions = None
+        elif self._sessions is None:
+            self._sessions = Sessions(self._me, now)
+            self._preferred = Preferred(settled_seconds=self._preferred_seconds)
+        return self._sessions
+
+    def _judge(self, now: float) -> None:
+        sessions = self._judging(now)
+        if sessions is None or now < self._judges_from:
+            return
+        image = self._image()
+        for command in sessions.tick(image, now):
+            self._propose(command)
+        elections = self._preferred.tick(image, now)
+        if elections is not None:
+            self._propose(elections)
+
+
+def decode_beat(body: bytes) -> Beat:
+    """Raises `MalformedCbor`, `InvalidRequest`."""
+    fields: Any = cbor.decode(body)
+    if type(fields) is not list or len(fields) != 4 or fields[0] != VERSION:
+        raise InvalidRequest("a heartbeat is an array of version 1, number, incarnation and applied index")
+    for value in fields:
+        if type(value) is not int or not 0 <= value < 2**62:
+            raise InvalidRequest(f"{str(value)[:40]} cannot stand in a heartbeat")
+    return Beat(*fields[1:])

@@ -1,0 +1,118 @@
+"""Every change of metadata on its way to the parts of this broker, in order: by one command, or (after a snapshot of
+Raft's leader took its place) everything that is different.
+
+Two changes end the broker: a feature level that it does not know (M9), and another process that registered as it (B1).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol, TypeAlias
+
+from flyq.broker.cluster.registrar import LEVEL
+from flyq.metadata.image.delta import Delta, delta_between
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
+from flyq.metadata.machine import MetadataMachine, Outcome
+from flyq.model.errors import FlyqError
+from flyq.raft.interfaces import Consensus, NodeMustEnd
+from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.version import __version__
+
+
+class Follower(Protocol):
+    """Who is told; `flyq.replica.manager.PartitionManager` is one."""
+
+    def apply(self, image: MetadataImage, delta: Delta) -> None: ...
+
+
+Told: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Record, ...] | None], None]
+"""(before, after, what led there; None: a snapshot)"""
+
+
+class MetadataWatch:
+    """Subscribes to `consensus`: make it before its `start`. `on_incarnation` hears of every broker whose number rose,
+    also at `started`; `on_fatal` why this broker must end."""
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        machine: MetadataMachine,
+        broker_id: int,
+        on_fatal: Callable[[FlyqError], None],
+        on_incarnation: Callable[[int, int], None] = lambda broker, incarnation: None,
+    ) -> None:
+        self._machine = machine
+        self._image = machine.image
+        self._broker_id = broker_id
+        self._on_fatal = on_fatal
+        self._on_incarnation = on_incarnation
+        self._started = False
+        self._life: BrokerLife | None = None
+        self._follower: Follower | None = None
+        self._told: list[Told] = []
+        consensus.subscribe(self._applied, self._restored)
+
+    def started(self) -> None:
+        """Consensus has loaded what it knows. Raises `NodeMustEnd`."""
+        self._started = True
+        self._image = self._machine.image
+        check_level(self._image)
+        for broker in self._image.brokers.values():
+            self._on_incarnation(broker.broker_id, broker.incarnation)
+
+    def follow(self, follower: Follower) -> None:
+        """Tell it of every change from now on."""
+        self._follower = follower
+
+    def tell(self, told: Told) -> None:
+        """Tell it of every change from now on, behind the follower."""
+        self._told.append(told)
+
+    def registered(self, life: BrokerLife) -> None:
+        """This life is registered: whoever registers as this broker later takes its place."""
+        self._life = life
+
+    def _applied(self, _: int, outcome: Any) -> None:
+        if isinstance(outcome, Outcome) and outcome.records:
+            self._changed(outcome.before, outcome.after, outcome.records)
+
+    def _restored(self, _: int) -> None:
+        self._changed(self._image, self._machine.image, None)
+
+    def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        self._image = after
+        if after.feature_level != before.feature_level:
+            check_level(after)
+        if not self._started:
+            return
+        delta = delta_between(before, after, records)
+        for broker_id in delta.brokers:
+            self._look_at(broker_id, before, after)
+        if self._follower is not None:
+            self._follower.apply(after, delta)
+        for told in self._told:
+            told(before, after, records)
+
+    def _look_at(self, broker_id: int, before: MetadataImage, after: MetadataImage) -> None:
+        earlier, now = before.brokers.get(broker_id), after.brokers.get(broker_id)
+        if now is None or (earlier is not None and now.incarnation <= earlier.incarnation):
+            return
+        self._on_incarnation(broker_id, now.incarnation)
+        life = self._life
+        if broker_id == self._broker_id and life is not None and now.incarnation > life.incarnation:
+            self._on_fatal(
+                FlyqError(
+                    f"another process has registered as broker {broker_id} (incarnation {now.incarnation}, this one is "
+                    f"{life.incarnation}): two brokers must not share an id; this one ends"
+                )
+            )
+
+
+def check_level(image: MetadataImage) -> None:
+    """M9. Raises `NodeMustEnd`."""
+    if image.feature_level > LEVEL:
+        raise NodeMustEnd(
+            f"the cluster is at feature level {image.feature_level}, FlyQ {__version__} knows levels up to {LEVEL}: "
+            "start a newer version here; nothing beyond was applied"
+        )

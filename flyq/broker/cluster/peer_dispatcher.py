@@ -1,0 +1,63 @@
+"""What comes from other brokers, to whoever it is for: frames to the partitions, calls to who serves their method."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol, TypeAlias
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import NotReady, UnsupportedVersion
+from flyq.replica.core.messages import PeerFrame
+from flyq.replica.peers.calls import Method
+
+CallAnswer: TypeAlias = tuple[bytes, Sequence[Buffer]]
+CallHandler: TypeAlias = Callable[[int, bytes, memoryview], Awaitable[CallAnswer]]
+"""(peer, body, payload); raises `FlyqError`, also before anything is awaited."""
+
+
+class FrameReceiver(Protocol):
+    """The partitions of this broker; `flyq.replica.manager.PartitionManager` is the real one."""
+
+    def peer_frame(self, frame: PeerFrame) -> None: ...
+
+    def peer_lost(self, peer: int) -> None: ...
+
+
+class PeerDoor:
+    """The receiver of the peer network. Before a part of the broker is there its calls are answered `NotReady`, and
+    frames are dropped (B1)."""
+
+    def __init__(self, on_refused: Callable[[int], None]) -> None:
+        self.partitions: FrameReceiver | None = None
+        self._on_refused = on_refused
+        self._handlers: dict[int, CallHandler] = {}
+
+    def serve(self, method: Method, handler: CallHandler) -> None:
+        """Calls of `method` go there."""
+        self._handlers[method] = handler
+
+    def peer_connected(self, peer: int) -> None:
+        """A link stands: what is to be sent is sent when it is due."""
+
+    def peer_lost(self, peer: int) -> None:
+        """The link broke."""
+        if self.partitions is not None:
+            self.partitions.peer_lost(peer)
+
+    def peer_refused(self, peer: int) -> None:
+        """Nobody listens where the peer should (B5)."""
+        self._on_refused(peer)
+
+    def peer_frame(self, peer: int, frame: PeerFrame) -> None:
+        """A replication frame; its sender is the peer."""
+        if self.partitions is not None:
+            self.partitions.peer_frame(frame)
+
+    def peer_call(self, peer: int, method: int, body: bytes, payload: memoryview) -> Awaitable[CallAnswer]:
+        """A call. Raises `NotReady`, `UnsupportedVersion` (a method of a newer FlyQ), or what its handler raises."""
+        handler = self._handlers.get(method)
+        if handler is not None:
+            return handler(peer, body, payload)
+        if method in Method._value2member_map_:
+            raise NotReady("the broker is starting: it takes no such calls yet; retry shortly")
+        raise UnsupportedVersion(f"this broker does not know calls of method {method}: it may be of an older version")

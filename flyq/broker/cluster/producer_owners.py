@@ -1,0 +1,54 @@
+"""Whose producer ids are: ids would be small numbers, and a batch with somebody else's would count as one of his.
+
+His next batch of the same sequence would then be taken for a copy: acknowledged, and not in the log. So where everybody
+has a name an id is a number that nobody ever had (P1) under a tag that the cluster makes of it, of its owner and of its
+secret. Any leader can tell whose an id is, at any time: there is nothing to remember, and nothing to lose.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import blake2b
+
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FencedProducer, InvalidRequest
+from flyq.model.limits import PRODUCER_NUMBER_BITS
+from flyq.records.header import BatchHeader
+
+OWNERS_LEVEL = 3
+"""The feature level from which on ids have owners (M9): an older broker can neither make nor raise them."""
+
+_NUMBERS = 2**PRODUCER_NUMBER_BITS
+_TAG_BYTES = 3
+
+
+def have_owners(image: MetadataImage) -> bool:
+    """Ids belong to somebody."""
+    return image.security.enabled and image.feature_level >= OWNERS_LEVEL
+
+
+def id_for(number: int, principal: str, image: MetadataImage) -> int:
+    """The producer id that `principal` gets for a number. Raises `InvalidRequest` when there are no more."""
+    if not have_owners(image):
+        return number
+    if number >= _NUMBERS:
+        raise InvalidRequest("all producer ids are used up")
+    text = b"producer %d %s" % (number, principal.encode())
+    tag = blake2b(text, key=image.security.secret, digest_size=_TAG_BYTES).digest()
+    return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
+
+
+def number_of(producer_id: int, principal: str, image: MetadataImage) -> int | None:
+    """The number in a producer id; None = it is none that `principal` would get now."""
+    number = producer_id % _NUMBERS
+    return number if id_for(number, principal, image) == producer_id else None
+
+
+def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, image: MetadataImage) -> None:
+    """`principal` is about to write `batches`. Raises `FencedProducer`: his client then asks for another id."""
+    if not have_owners(image):
+        return
+    for _, header in batches:
+        producer_id = header.producer_id
+        if producer_id >= 0 and number_of(producer_id, principal, image) is None:
+            raise FencedProducer(f"producer id {producer_id} was not given to {principal}; ask for a new one")

@@ -1,0 +1,162 @@
+"""What operators see of Raft on this broker, and how leadership is given to another node."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from flyq.model.errors import InvalidRequest, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
+from flyq.protocol.messages.cluster import DescribeRaftResponse, VoterInfo
+from flyq.raft.interfaces import Consensus
+from flyq.raft.machine_types import Role, TransferRequest
+
+if TYPE_CHECKING:
+    from flyq.raft.core.machine import Machine
+    from flyq.raft.node import ClusterNode
+
+
+class RaftCounts(NamedTuple):
+    """Since the broker started; `applied` is the index of the last entry applied here, of whatever kind."""
+
+    applied: int
+    leader_changes: int
+    proposals: int
+
+
+class RaftView(Protocol):
+    """Made once for a broker; `Services.raft`."""
+
+    def describe(self) -> DescribeRaftResponse:
+        """As it is now. Raises `NotReady` while the node starts."""
+        ...
+
+    def counts(self) -> RaftCounts:
+        """For metrics. Raises `NotReady` while the node starts."""
+        ...
+
+    def heir(self, target: int | None) -> int:
+        """Who would lead after a transfer to `target` (None = whoever is best). Raises `UnknownBroker`, `NotLeader`
+        (details name the leader), `NotAvailable` when it cannot lead now."""
+        ...
+
+    async def transfer(self, target: int | None, timeout: float) -> int:
+        """Give leadership away; returns who leads then. Raises as `heir`, and `RequestTimedOut`."""
+        ...
+
+
+class SingleRaft:
+    """A group of one: it leads for ever."""
+
+    def __init__(self, consensus: Consensus) -> None:
+        self._consensus = consensus
+
+    def describe(self) -> DescribeRaftResponse:
+        """See `RaftView`."""
+        node, applied, leads = self._consensus.node_id, self._consensus.applied_index(), self._consensus.is_leader()
+        return DescribeRaftResponse(
+            node_id=node,
+            role="leader" if leads else "follower",
+            term=1,
+            leader=self._consensus.leader(),
+            commit=applied,
+            applied=applied,
+            has_lease=leads,
+            durable=applied,
+            last=applied,
+            voters=[VoterInfo(node, applied)],
+        )
+
+    def counts(self) -> RaftCounts:
+        """See `RaftView`: nobody else ever leads."""
+        applied = self._consensus.applied_index()
+        return RaftCounts(applied, 0, applied)
+
+    def heir(self, target: int | None) -> int:
+        """See `RaftView`: there is nobody else."""
+        if target is not None and target != self._consensus.node_id:
+            raise UnknownBroker(
+                f"broker {target} has no vote in Raft; broker {self._consensus.node_id} is its only node"
+            )
+        if target is None:
+            raise InvalidRequest("Raft has one node here: nobody else can lead")
+        return target
+
+    async def transfer(self, target: int | None, timeout: float) -> int:
+        """See `RaftView`."""
+        return self.heir(target)
+
+
+class NodeRaft:
+    """A node of a cluster."""
+
+    def __init__(self, node: ClusterNode) -> None:
+        self._node = node
+
+    def _machine(self) -> Machine:
+        return self._node.driver.engine.machine
+
+    def describe(self) -> DescribeRaftResponse:
+        """See `RaftView`."""
+        status = self._node.status()
+        machine = self._machine()
+        matched = {machine.id: status.last_index, **status.matched} if status.role is Role.LEADER else {}
+        voters = sorted((machine.id, *machine.others))
+        return DescribeRaftResponse(
+            node_id=status.node_id,
+            role=status.role.value,
+            term=status.term,
+            leader=status.leader,
+            commit=status.commit,
+            applied=self._node.applied_index(),
+            has_lease=status.has_lease,
+            full=status.full,
+            base=status.base_index,
+            durable=status.durable,
+            last=status.last_index,
+            pending_proposals=status.pending_proposals,
+            writer_stalled=status.writer_stalled,
+            voters=[VoterInfo(voter, matched.get(voter, -1)) for voter in voters],
+        )
+
+    def counts(self) -> RaftCounts:
+        """See `RaftView`."""
+        driver = self._node.driver
+        return RaftCounts(driver.applied, driver.leader_changes, driver.proposals)
+
+    def heir(self, target: int | None) -> int:
+        """See `RaftView`."""
+        machine = self._machine()
+        if target is not None and target != machine.id and target not in machine.others:
+            voters = ", ".join(map(str, sorted((machine.id, *machine.others))))
+            raise UnknownBroker(f"broker {target} has no vote in Raft; the voters are {voters}")
+        if machine.role is not Role.LEADER:
+            leader = machine.leader
+            told = "nobody leads Raft now" if leader is None else f"broker {leader} leads Raft"
+            raise NotLeader(f"{told}, not broker {machine.id}", {} if leader is None else {"leader": leader})
+        if target == machine.id:
+            return target
+        # who is connected and no stranger to the log may follow (RF8)
+        able = {node: p.match for node, p in machine.progress.items() if not p.rejoin and machine.peers[node].life}
+        if target is not None and target not in able:
+            raise NotAvailable(f"broker {target} cannot lead Raft now: it is not connected to the leader, or rejoins")
+        if not able:
+            raise NotAvailable("no other node is connected to the Raft leader: nobody can take over")
+        return target if target is not None else max(able, key=lambda node: (able[node], -node))
+
+    async def transfer(self, target: int | None, timeout: float) -> int:
+        """See `RaftView`. The election that follows may choose another than the target; what is returned says who."""
+        heir = self.heir(target)
+        machine = self._machine()
+        if heir == machine.id:
+            return heir
+        driver, term = self._node.driver, machine.term
+        driver.handle(TransferRequest(heir))
+        try:
+            async with asyncio.timeout(timeout):
+                await driver.until(lambda: machine.leader is not None and machine.term > term)
+        except TimeoutError:
+            raise RequestTimedOut("no other node took over in time; look at the state of Raft") from None
+        leader = machine.leader
+        if leader is None:
+            raise NotAvailable("the broker stopped before another node took over")
+        return leader

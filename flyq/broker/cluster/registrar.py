@@ -1,0 +1,125 @@
+"""B1: a broker's life counts once its Register is applied here; until then it is proposed, and proposed again.
+
+`flyq.replica.liveness.registration.Registration` says what to do next; here is what waits for consensus and for the disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+from flyq.host.clock import Clock
+from flyq.metadata.commands.commands import BrokerEndpoint, encode_command
+from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import FlyqError, MetadataConflict, OutcomeUnknown, StorageFull
+from flyq.raft.interfaces import Applied
+from flyq.replica.liveness.registration import Registration, Stage
+from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.open_report import OpenReport
+from flyq.storage.manager import LogManager
+
+_log = logging.getLogger("flyq.broker")
+
+WAIT_SECONDS = 0.2
+"""Between two looks at metadata that does not change."""
+LEVEL = START_OFFSETS_LEVEL
+"""Highest feature level that this version knows (M9)."""
+
+
+class BrokerRegistrar:
+    """One start of one broker. `propose` replicates a command; `make_room` frees the ballast of a full disk (S7);
+    `on_raised` is told when the life has another number. `reason`: why it is not registered yet."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        broker_id: int,
+        image: Callable[[], MetadataImage],
+        clock: Clock,
+        propose: Callable[[bytes], Awaitable[Applied]],
+        *,
+        make_room: Callable[[], bool] = lambda: False,
+        on_raised: Callable[[BrokerLife], None] = lambda life: None,
+        patient: bool = True,
+    ) -> None:
+        self.reason = "it has not asked to be registered yet"
+        self._logs = logs
+        self._broker_id = broker_id
+        self._image = image
+        self._clock = clock
+        self._propose = propose
+        self._make_room = make_room
+        self._on_raised = on_raised
+        self._patient = patient
+
+    async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> None:
+        """Returns when the Register of this life is applied here, and that is written down. Raises what it is refused
+        with, and what the disk says; unless `patient`, also what keeps consensus from agreeing."""
+        life = self._logs.life
+        registration = Registration(
+            self._broker_id,
+            endpoints,
+            lossy=life.lossy.partitions,
+            damaged={*report.damaged, *report.missing, *life.damaged.partitions},
+            rack=rack,
+            level=LEVEL,
+        )
+        registration.raised(life.incarnation, life.nonce, life.tried)
+        self.reason = "nobody has confirmed it yet"
+        while (stage := registration.stage(self._image(), self._clock.monotonic())) is not Stage.DONE:
+            if stage is Stage.RAISE:
+                _log.warning(
+                    "the cluster knows a later life of broker %d, number %d: this data folder is an older copy, or a "
+                    "new one; what it lacks is fetched from the others",
+                    self._broker_id, registration.above,
+                )  # fmt: skip
+                await self._write(partial(self._logs.raise_incarnation, registration.above))
+                registration.raised(life.incarnation, life.nonce, life.tried)
+                self._on_raised(life)
+            elif stage is Stage.PROPOSE:
+                await self._try(registration)
+            else:
+                await asyncio.sleep(WAIT_SECONDS)
+        self.reason = "it notes that it is"
+        await self._write(self._logs.mark_registered)
+
+    async def _write(self, note: Callable[[], None]) -> None:
+        """Note something of this life. On a full disk the ballast makes room; without one, others may go on and so
+        this broker waits for room, unless it is alone."""
+        while True:
+            try:
+                await asyncio.to_thread(note)
+            except StorageFull as error:
+                if not await asyncio.to_thread(self._make_room):
+                    if not self._patient:
+                        raise
+                    self._wait_for(error)
+                    await asyncio.sleep(WAIT_SECONDS)
+            else:
+                return
+
+    async def _try(self, registration: Registration) -> None:
+        try:
+            outcome = (await self._propose(encode_command(registration.command()))).result
+        except StorageFull as error:
+            if not await asyncio.to_thread(self._make_room) and not self._patient:
+                raise
+            self._wait_for(error)
+            return
+        except FlyqError as error:
+            if not (error.retriable or isinstance(error, OutcomeUnknown)) or not self._patient:
+                raise
+            self._wait_for(error)
+            return
+        refused = outcome.reply.error() if isinstance(outcome, Outcome) else None
+        if refused is not None and not isinstance(refused, MetadataConflict):
+            raise refused
+
+    def _wait_for(self, error: FlyqError) -> None:
+        if error.message != self.reason:
+            self.reason = error.message
+            _log.warning("the broker cannot be registered yet: %s", error.message)

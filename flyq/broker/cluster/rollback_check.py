@@ -1,0 +1,94 @@
+"""Refuse to start when the cluster's metadata is older than this broker's partitions.
+
+Old metadata has old retention settings, leader epochs and in-sync sets, and acting on any of them can delete records.
+The check runs before the broker registers, so putting the current `raft/` back undoes the mistake completely.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from flyq.host.filesystem import FileSystem
+from flyq.metadata.commands.commands import MAX_PRODUCER_IDS_PER_BLOCK, AllocateProducerIds, encode_command
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import CorruptState, FlyqError, OutcomeUnknown
+from flyq.raft.interfaces import Consensus
+from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.incarnation import MAX_TRIED
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, read_metadata_index
+from flyq.storage.manager import LogManager
+
+_log = logging.getLogger("flyq.broker")
+
+_RETRY_SECONDS = 0.2
+_MAX_SKIPPED_BLOCKS = 1000
+"""Bounds the startup time if a log holds a producer id that no broker allocated."""
+
+
+@contextlib.asynccontextmanager
+async def rollback_check(
+    fs: FileSystem, logs: LogManager, broker_id: int, consensus: Consensus, image: Callable[[], MetadataImage]
+) -> AsyncIterator[None]:
+    """Check the metadata on entry. The body registers the broker; an operator's override is removed after it.
+
+    Raises:
+        CorruptState: The metadata was rolled back and no operator has accepted that.
+    """
+    data_dir, tried = logs.data_dir, logs.life.tried
+    with translated("reading the metadata index", data_dir):
+        index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
+        accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
+    # `tried` starts with the last incarnation that was registered, unless it has overflowed.
+    incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED else 0
+
+    def is_older() -> bool:
+        broker = image().brokers.get(broker_id)
+        return image().index < index or (broker.incarnation if broker else 0) < incarnation
+
+    if is_older() or accepted:
+        await _retry(consensus.barrier)
+    if is_older():
+        # Metadata that has never known this broker assigns it nothing, so all its partitions are quarantined.
+        if broker_id in image().brokers and not accepted:
+            raise CorruptState(
+                f"the cluster metadata is older than the partitions in {data_dir}, as if raft/ had been restored from "
+                "an old copy; starting could delete records. See docs/runbook.md#quarantined"
+            )
+        _log.warning("starting with metadata that is older than the data in %s", data_dir)
+        await asyncio.to_thread(_remove, fs, data_dir, METADATA_INDEX_FILE)
+    if accepted:
+        await _skip_producer_ids(logs, broker_id, consensus, image().producers.next_id)
+    yield
+    if accepted:
+        await asyncio.to_thread(_remove, fs, data_dir, ACCEPT_OLDER_FILE)
+
+
+async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consensus, next_id: int) -> None:
+    """Allocate past the ids in use: a new producer with such an id would have its records dropped as duplicates."""
+    highest = max([next_id, *(max(log.producers, default=0) for log in logs.logs.values())])
+    # One extra block covers ids that only other brokers have seen.
+    blocks = (highest - next_id) // MAX_PRODUCER_IDS_PER_BLOCK + 2
+    command = encode_command(AllocateProducerIds(broker_id, MAX_PRODUCER_IDS_PER_BLOCK))
+    for _ in range(min(blocks, _MAX_SKIPPED_BLOCKS)):
+        await _retry(lambda: consensus.propose(command))
+
+
+async def _retry(call: Callable[[], Awaitable[object]]) -> None:
+    while True:
+        try:
+            await call()
+        except FlyqError as error:
+            if not (error.retriable or isinstance(error, OutcomeUnknown)):
+                raise
+            await asyncio.sleep(_RETRY_SECONDS)
+        else:
+            return
+
+
+def _remove(fs: FileSystem, data_dir: str, name: str) -> None:
+    with translated(f"removing {name}", data_dir):
+        fs.unlink(f"{data_dir}/{name}")
+        fs.sync_dir(data_dir)

@@ -1,0 +1,1 @@
+"""The group coordinator's driver and the offsets topic."""

@@ -1,0 +1,267 @@
+"""Drives the group machines of one broker: heartbeats and commits in, answers out, commands to consensus, time.
+
+Owner: the event loop. What the coordinator proposes is seen in metadata; a refusal goes back to it. Commits of all
+groups that reach this broker share commands (O1), whoever coordinates them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Iterable
+from typing import Any, TypeVar
+
+from flyq.groups.commits import Batch, Committing, Done
+from flyq.groups.coordinator import Coordinator
+from flyq.groups.expiry import expired
+from flyq.groups.members import Moment, Output, Propose
+from flyq.host.clock import Clock
+from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.commands.group_commands import Commit
+from flyq.metadata.image.delta import delta_between
+from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown, RequestTimedOut
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.raft.interfaces import Applied
+
+T = TypeVar("T")
+
+TICK_SECONDS = 0.1
+EXPIRY_SECONDS = 60.0
+MOST_PROPOSALS = 64
+"""Commands under way; a coordinator's others wait for them."""
+
+_NOT_KNOWN = (OutcomeUnknown, RequestTimedOut)
+
+
+class GroupShell:
+    """See the module. `lease` tells whether this broker holds its lease (L9); `propose` replicates a command."""
+
+    def __init__(
+        self,
+        broker_id: int,
+        image: MetadataImage,
+        clock: Clock,
+        lease: Callable[[], bool],
+        propose: Callable[[bytes], Awaitable[Applied]],
+    ) -> None:
+        self._me = broker_id
+        self._clock = clock
+        self._lease = lease
+        self._propose = propose
+        self._loop = asyncio.get_running_loop()
+        self._image = image
+        self.coordinator = Coordinator(broker_id, image, self._moment())
+        self._commits = Committing()
+        self._gate = asyncio.Semaphore(MOST_PROPOSALS)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._proposed: set[Hashable] = set()
+        self._asked: set[asyncio.Future[GroupHeartbeatResponse]] = set()
+        self._commit_timer: asyncio.TimerHandle | None = None
+        self._commit_due = 0.0
+        self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
+        self._expiry_due = clock.monotonic() + EXPIRY_SECONDS
+        self._stopped = False
+
+    def _moment(self) -> Moment:
+        return Moment(self._clock.monotonic(), self._clock.wall_ms(), self._lease())
+
+    # -- metadata -----------------------------------------------------------------------------------------------
+
+    def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        """Metadata is `after` now; `records` None: by a snapshot."""
+        self._image = after
+        if after.groups is None:
+            return
+        topics: list[str] | None = None
+        if records is not None:
+            delta = delta_between(before, after, records)
+            topics = [placed.topic.name for placed in (*delta.appeared, *delta.vanished)]
+        self.coordinator.metadata(after, groups_delta(before, after, records), topics, self._moment())
+        self._act()
+
+    # -- members ------------------------------------------------------------------------------------------------
+
+    def heartbeat(
+        self, request: GroupHeartbeatRequest, client_id: str, host: str
+    ) -> asyncio.Future[GroupHeartbeatResponse]:
+        """One heartbeat; the answer may take until metadata shows what it asks for."""
+        answer: asyncio.Future[GroupHeartbeatResponse] = self._loop.create_future()
+        if self._stopped:
+            answer.set_exception(BrokerShuttingDown())
+            return answer
+        self._asked.add(answer)
+        answer.add_done_callback(self._asked.discard)
+        self.coordinator.heartbeat(answer, request, self._moment(), client_id=client_id, host=host)
+        self._act()
+        return answer
+
+    def fence(self, group: bytes, members: Iterable[bytes]) -> int:
+        """An operator removes members; how many of them are here."""
+        moment = self._moment()
+        count = sum(self.coordinator.fence(group, member, moment) for member in members)
+        self._act()
+        return count
+
+    def _act(self) -> None:
+        for output in self.coordinator.take():
+            self._carry_out(output)
+
+    def _carry_out(self, output: Output) -> None:
+        if isinstance(output, Propose):
+            if output.purpose not in self._proposed:  # without a leader the coordinator repeats itself every second
+                self._proposed.add(output.purpose)
+                self._spawn(self._propose_for_coordinator(output))
+            return
+        answer: Any = output.token
+        if not answer.done():
+            answer.set_result(output.response)
+
+    async def _propose_for_coordinator(self, wanted: Propose) -> None:
+        try:
+            async with self._gate:
+                error = await self._agreed(wanted.command)
+        finally:
+            self._proposed.discard(wanted.purpose)
+        if error is not None and not isinstance(error, _NOT_KNOWN) and not self._stopped:
+            self.coordinator.refused(wanted.key, error, self._moment())
+            self._act()
+
+    async def _agreed(self, command: Command) -> FlyqError | None:
+        """None = done; else why not."""
+        try:
+            outcome = (await self._propose(encode_command(command))).result
+        except FlyqError as error:
+            return error
+        return outcome.reply.error() if isinstance(outcome, Outcome) else None
+
+    # -- commits ------------------------------------------------------------------------------------------------
+
+    def commit(self, commit: Commit, made: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
+        """A commit of any group; answered, as `made` of it, when it is applied here. No task and no coroutine: there
+        are thousands a second. Raises `BrokerBusy`, `InvalidRequest`; the future also `OutcomeUnknown`."""
+        if self._stopped:
+            raise BrokerShuttingDown
+        answer: asyncio.Future[T] = self._loop.create_future()
+        waiting = _Waiting(answer, made, self._loop.call_later(timeout, _too_late, answer))
+        try:
+            self._commits.add(waiting, commit, self._clock.monotonic())
+        except FlyqError:
+            waiting.timer.cancel()
+            raise
+        self._arm_commits()
+        return answer
+
+    def _arm_commits(self) -> None:
+        due = self._commits.next_due
+        if due is None:
+            return
+        delay = due - self._clock.monotonic()
+        if delay <= 0:
+            self._send_commits()
+        elif self._commit_timer is None or due < self._commit_due:
+            self._forget_timer()
+            self._commit_due = due
+            self._commit_timer = self._loop.call_later(delay, self._send_commits)
+
+    def _forget_timer(self) -> None:
+        if self._commit_timer is not None:
+            self._commit_timer.cancel()
+            self._commit_timer = None
+
+    def _send_commits(self) -> None:
+        self._forget_timer()
+        for batch in self._commits.take(self._clock.monotonic()):
+            self._spawn(self._send(batch))
+        self._arm_commits()
+
+    async def _send(self, batch: Batch) -> None:
+        try:
+            outcome = (await self._propose(encode_command(batch.command))).result
+            payload = outcome.reply.unwrap() if isinstance(outcome, Outcome) else {}
+            done = self._commits.done(batch.number, payload["results"])
+        except FlyqError as error:
+            done = self._commits.failed(batch.number, error)
+        _settle(done)
+        if not self._stopped:
+            self._arm_commits()
+
+    # -- time ---------------------------------------------------------------------------------------------------
+
+    def _tick(self) -> None:
+        try:
+            self.coordinator.tick(self._moment())
+            self._act()
+            self._expire()
+        finally:
+            if not self._stopped:
+                self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
+
+    def _expire(self) -> None:
+        """O4: the coordinator of each partition proposes what has expired."""
+        now, groups = self._clock.monotonic(), self._image.groups
+        if now < self._expiry_due or groups is None:
+            return
+        self._expiry_due = now + EXPIRY_SECONDS
+        for partition in groups.partitions:
+            if partition.coordinator == self._me:
+                for command in expired(partition, self._clock.wall_ms()):
+                    self._spawn(self._propose_quietly(command))
+
+    async def _propose_quietly(self, command: Command) -> None:
+        async with self._gate:
+            await self._agreed(command)
+
+    def _spawn(self, work: Any) -> None:
+        task = self._loop.create_task(work, name="flyq-groups")
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            self._loop.call_exception_handler(
+                {"message": "a proposal of a group's coordinator failed", "exception": task.exception(), "task": task}
+            )
+
+    async def stop(self) -> None:
+        """No more; everybody who waits is answered."""
+        self._stopped = True
+        self._timer.cancel()
+        self._forget_timer()
+        _settle(self._commits.give_up())
+        for answer in [answer for answer in self._asked if not answer.done()]:
+            answer.set_exception(BrokerShuttingDown("the broker stops; ask for the group's coordinator again"))
+        for task in list(self._tasks):
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+class _Waiting:
+    """Who waits for a commit."""
+
+    __slots__ = ("answer", "made", "timer")
+
+    def __init__(self, answer: asyncio.Future[Any], made: Callable[[Done], Any], timer: asyncio.TimerHandle) -> None:
+        self.answer, self.made, self.timer = answer, made, timer
+
+
+def _too_late(answer: asyncio.Future[Any]) -> None:
+    if not answer.done():
+        answer.set_exception(
+            OutcomeUnknown("the commit was not confirmed in time; commit again, with the same epoch and seq")
+        )
+
+
+def _settle(done: Iterable[Done]) -> None:
+    for one in done:
+        waiting: Any = one.token
+        waiting.timer.cancel()
+        if waiting.answer.done():
+            continue
+        if one.error is not None:
+            waiting.answer.set_exception(one.error)
+        else:
+            waiting.answer.set_result(waiting.made(one))

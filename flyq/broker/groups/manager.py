@@ -1,0 +1,50 @@
+"""Consumer groups on one broker: coordinator, commits, and logs of committed offsets, in step with metadata."""
+
+from __future__ import annotations
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.groups.driver import GroupShell
+from flyq.broker.groups.offsets_logs import OffsetsLogs
+from flyq.host.clock import Clock
+from flyq.replica.core.lease import Lease
+from flyq.replica.manager import PartitionManager
+
+
+class Groups:
+    """Made once the broker is registered and its partitions are settled. `lease` None: it is alone."""
+
+    def __init__(
+        self,
+        control_plane: ControlPlane,
+        partitions: PartitionManager,
+        clock: Clock,
+        broker_id: int,
+        cluster_id: str,
+        lease: Lease | None,
+    ) -> None:
+        image = control_plane.machine.image
+        self._control_plane = control_plane
+        self._opened = partitions.internal_logs
+        self.logs = OffsetsLogs(partitions.context, cluster_id)
+        self.shell = GroupShell(
+            broker_id,
+            image,
+            clock,
+            lambda: lease is None or lease.held(clock.monotonic()),
+            control_plane.consensus.propose,
+        )
+        control_plane.tell(self.logs.changed)
+        control_plane.tell(self.shell.changed)
+
+    async def start(self) -> None:
+        """Take the logs over. Raises `StorageFailed`."""
+        await self.logs.start(self._control_plane.machine.image, self._opened)
+
+    async def stop_requests(self) -> None:
+        """Answer everybody who waits."""
+        await self.shell.stop()
+
+    async def stop(self) -> None:
+        """Write no more."""
+        await self.shell.stop()
+        await self.logs.stop()

@@ -1,0 +1,246 @@
+"""The logs of `__consumer_offsets` on this broker (O5): what metadata computes is appended, in its order, by the engine
+of every log; a log that cannot follow, is damaged or has grown old is written anew from the state, which has all of it.
+
+Nothing waits for these logs: a commit is durable in Raft's journal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Iterable, Mapping
+from functools import partial
+
+from flyq.broker.groups.offsets_partition import OffsetsPartition
+from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
+from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
+from flyq.metadata.image.group_image import OffsetsPartition as State
+from flyq.metadata.image.group_records import GroupsChanged
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
+from flyq.model.errors import CorruptLog, FlyqError, NotReady, PartitionOffline, StorageFailed, StorageFull
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MIB
+from flyq.model.topic_config import TopicConfig
+from flyq.records.header import parse_header
+from flyq.replica.context import ReplicaContext
+from flyq.storage.files.failures import is_disk_failure
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.log.log import Log
+
+_log = logging.getLogger("flyq.broker")
+
+CONFIG = TopicConfig(flush_policy="os", segment_bytes=16 * MIB, retention_ms=-1)
+OLD_BYTES = 8 * MIB
+"""A log that has grown by so much, and to three times what it was when it was written anew, is written anew."""
+RETRY_SECONDS = 1.0
+
+
+class OffsetsLogs:
+    """See the module."""
+
+    def __init__(self, context: ReplicaContext, cluster_id: str) -> None:
+        self.partitions: dict[PartitionId, OffsetsPartition] = {}
+        self.offline: Mapping[PartitionId, FlyqError] = {}
+        """Logs that could not be created, with the reason."""
+        self._context = context
+        self._cluster_id = cluster_id
+        self._groups: GroupsImage | None = None
+        self._opened: Mapping[PartitionId, Log] = {}
+        self._queue: deque[GroupsChanged] = deque()
+        self._stale: set[int] = set()
+        self._fresh_size: dict[int, int] = {}
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    async def start(self, image: MetadataImage, opened: Mapping[PartitionId, Log]) -> None:
+        """Begin with what the broker found at its start, and metadata as it is now. Raises `StorageFailed`."""
+        self._opened = opened
+        self._groups = image.groups
+        if image.groups is not None:
+            try:
+                await self._open(image.groups)
+            except (StorageFull, PartitionOffline) as error:  # retried; other partitions are served meanwhile
+                _log.warning("the logs of committed offsets cannot be created yet: %s", error.message)
+            if self._stale or self._queue or not self.partitions:
+                self._changed.set()
+        self._task = asyncio.get_running_loop().create_task(self._write_on(), name="flyq-offsets")
+
+    def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        """Metadata is `after` now; `records` None: by a snapshot."""
+        delta = groups_delta(before, after, records)
+        self._groups = after.groups
+        if after.groups is None:
+            return
+        for number in delta.coordinators:
+            self._show_epoch(after.groups.topic_id, number)
+        if delta.restored:
+            self._stale.update(partition.number for partition in after.groups.partitions)
+            self._queue.clear()
+        self._queue.extend(delta.appended)
+        if delta.restored or delta.appended or not self.partitions:
+            self._changed.set()
+
+    def get(self, partition_id: PartitionId) -> OffsetsPartition | None:
+        """The partition, if it is one of these. Raises `NotReady` while the logs of a new topic are made."""
+        found, groups = self.partitions.get(partition_id), self._groups
+        if found is None and groups is not None and partition_id.topic_id == groups.topic_id and not self.partitions:
+            raise NotReady(f"the logs of {OFFSETS_TOPIC} are being made: retry shortly")
+        return found
+
+    def _show_epoch(self, topic_id: int, number: int) -> None:
+        found = self.partitions.get(PartitionId(topic_id, number))
+        if found is not None and self._groups is not None:
+            found.leader_epoch = self._groups.partitions[number].leader_epoch
+
+    # -- folders ------------------------------------------------------------------------------------------------
+
+    async def _open(self, groups: GroupsImage) -> None:
+        """Take over what is there, make what is not."""
+        wanted = [PartitionId(groups.topic_id, partition.number) for partition in groups.partitions]
+        absent = [partition_id for partition_id in wanted if partition_id not in self._opened]
+        identities = [
+            (PartitionIdentity(self._cluster_id, groups.topic_id, OFFSETS_TOPIC, p.partition), CONFIG) for p in absent
+        ]
+        made = await self._context.run(self._make, absent, identities) if absent else []
+        logs = {**self._opened, **{log.identity.partition_id: log for log in made}}
+        for partition_id in wanted:
+            number, log = partition_id.partition, logs[partition_id]
+            self.partitions[partition_id] = OffsetsPartition(
+                partition_id, OFFSETS_TOPIC, log, self._context, partial(self._rebuild_soon, number)
+            )
+            self._show_epoch(groups.topic_id, number)
+            # whatever is in it was applied, and so committed
+            log.raise_high_watermark(log.log_end_offset, max(log.leader_epochs.latest, 0))
+            if log.log_end_offset < groups.partitions[number].next_offset or log.log_start_offset > 0:
+                self._stale.add(number)
+                self.partitions[partition_id].rebuilding = True
+        self._opened = {}
+
+    def _rebuild_soon(self, number: int) -> None:
+        """It is damaged."""
+        self._stale.add(number)
+        self._changed.set()
+
+    def _make(self, absent: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]) -> list[Log]:
+        """Worker. A damaged or half-made copy is put aside: the state has everything."""
+        manager = self._context.logs
+        try:
+            for partition_id in absent:
+                if partition_id in manager.owned:
+                    manager.set_aside(partition_id)
+            made = manager.create_many(identities)
+        except FlyqError as error:
+            if is_disk_failure(error) or isinstance(error, StorageFull):
+                raise
+            offline = PartitionOffline(str(error.__cause__ or error.message))
+            self.offline = dict.fromkeys(absent, offline)
+            raise offline from error
+        self.offline = {}
+        return made
+
+    # -- writing ------------------------------------------------------------------------------------------------
+
+    async def _write_on(self) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            try:
+                await self._write()
+            except StorageFailed as error:
+                self._context.on_fatal(error)
+                return
+            except StorageFull as error:
+                self._context.met_full_disk()
+                _log.warning("the log of committed offsets waits for room: %s", error.message)
+                asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)
+            except FlyqError as error:
+                _log.error("the log of committed offsets could not be written: %s", error.message)
+                asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)
+
+    async def _write(self) -> None:
+        groups = self._groups
+        if groups is None:
+            return
+        if full := self._context.disk_full:  # writing anew begins with taking away, and must not end there
+            raise StorageFull(full)
+        if not self.partitions:
+            await self._open(groups)
+        while self._stale or self._queue:
+            if self._stale:
+                await self._rebuild(groups.topic_id, min(self._stale))
+                continue
+            records = list(self._queue)
+            self._queue.clear()
+            numbers = {record.partition for record in records}
+            try:
+                self._stale |= await self._context.run(self._append, groups.topic_id, records)
+            except FlyqError:
+                self._stale |= numbers
+                raise
+            for number in numbers:
+                self.partitions[PartitionId(groups.topic_id, number)].advanced()
+
+    def _append(self, topic_id: int, records: Iterable[GroupsChanged]) -> set[int]:
+        """Worker; the partitions that are to be written anew."""
+        stale: set[int] = set()
+        for record in records:
+            log = self.partitions[PartitionId(topic_id, record.partition)].log
+            step = next_step(record, log.log_end_offset)
+            old = log.size_bytes > OLD_BYTES and log.size_bytes > 3 * self._fresh_size.get(record.partition, 0)
+            if old or step is Step.REBUILD or (step is Step.APPEND and not self._appended(log, record)):
+                stale.add(record.partition)
+        return stale
+
+    def _appended(self, log: Log, record: GroupsChanged) -> bool:
+        try:
+            _append_batch(log, batch_of(record), self._context.clock.wall_ms())
+        except CorruptLog:
+            return False
+        return True
+
+    async def _rebuild(self, topic_id: int, number: int) -> None:
+        """Write a log anew, from the state that is applied now."""
+        groups = self._groups
+        assert groups is not None
+        partition_id = PartitionId(topic_id, number)
+        partition, state = self.partitions[partition_id], groups.partitions[number]
+        partition.rebuilding = True
+        self._stale.discard(number)  # first: another state may be restored while this one is written
+        try:
+            self._fresh_size[number] = await self._context.run(self._write_anew, partition.log, state)
+        except BaseException:
+            self._stale.add(number)  # and nobody reads half of it
+            raise
+        partition.rebuilding = self._task is None
+        partition.advanced()
+
+    def _write_anew(self, log: Log, state: State) -> int:
+        """Worker; the log's size then."""
+        log.reset_to(0)
+        for batch in rebuilt(state):
+            _append_batch(log, batch, self._context.clock.wall_ms())
+        return log.size_bytes
+
+    async def stop(self) -> None:
+        """Write no more; the logs are closed with all others."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+        for partition in self.partitions.values():
+            partition.close()
+
+
+def _append_batch(log: Log, batch: bytearray, wall_ms: int) -> None:
+    """Worker: at the log's end; readable at once (HW = the appended end)."""
+    header = parse_header(batch)
+    batches = [(0, header)]
+    for epoch, start in log.epochs_to_begin(batches):
+        log.begin_epoch(epoch, start)
+    if not log.ready_to_append(len(batch), wall_ms):
+        log.prepare_append(len(batch), wall_ms)
+    log.append_stamped(batch, batches, wall_ms)
+    log.raise_high_watermark(log.log_end_offset, max(header.leader_epoch, 0))

@@ -1,0 +1,190 @@
+"""A partition of `__consumer_offsets` as readers see it: like any other, but nobody writes it, and every broker has it
+whole (O5)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptLog, FencedLeaderEpoch, InternalTopic, LogClosed, NotReady, OffsetOutOfRange
+from flyq.model.ids import PartitionId
+from flyq.model.topic_config import TopicConfig
+from flyq.records.header import BatchHeader
+from flyq.replica.context import ReplicaContext
+from flyq.replica.waiters import ReadWaiters
+from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
+from flyq.storage.log.log import Log
+from flyq.storage.segment.details import SegmentDetails
+
+_log = logging.getLogger("flyq.broker")
+
+
+class OffsetsPartition:
+    """See `services.ServedPartition`. While the log is written anew (`rebuilding`) nothing is read. `rebuild` asks for
+    that: the log is damaged."""
+
+    def __init__(
+        self, partition_id: PartitionId, topic: str, log: Log, context: ReplicaContext, rebuild: Callable[[], None]
+    ) -> None:
+        self.id = partition_id
+        self.topic = topic
+        self.log = log
+        self.leader_epoch = 0
+        self.damage = ""
+        self.rebuilding = False
+        self._rebuild = rebuild
+        self._context = context
+        self._readers = ReadWaiters()
+
+    @property
+    def config(self) -> TopicConfig:
+        """Of the log."""
+        return self.log.config
+
+    @property
+    def high_watermark(self) -> int:
+        """The appended end."""
+        return self.log.high_watermark
+
+    @property
+    def log_start_offset(self) -> int:
+        """0: what is gone is a hole."""
+        return self.log.log_start_offset
+
+    @property
+    def log_end_offset(self) -> int:
+        """The appended end."""
+        return self.log.log_end_offset
+
+    @property
+    def lease_held(self) -> bool:
+        """What is applied is never wrong, only old."""
+        return True
+
+    def latest_offset(self) -> int:
+        """The appended end."""
+        self._check()
+        return self.high_watermark
+
+    def describe(self) -> LogDescription:
+        """The log in numbers; no I/O."""
+        return self.log.describe()
+
+    async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
+        """See `Log.segment_details`."""
+        return await self._context.run(self.log.segment_details, seconds)
+
+    def index_state(self) -> IndexState:
+        """How far its indexes are what the configuration asks for; no I/O."""
+        return self.log.index_state()
+
+    async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
+        """See `Log.verify_indexes`. Raises `NotReady` (also after damage), `LogClosed`."""
+        self._check()
+        try:
+            return await self._context.run(self.log.verify_indexes, offset, max_bytes)
+        except CorruptLog as error:
+            raise self._harmed(error) from error
+
+    def rebuild_indexes(self) -> int:
+        """Raises `InternalTopic`."""
+        raise InternalTopic(f"topic {self.topic} is FlyQ's own; its logs and indexes are written anew when they must")
+
+    def produce(
+        self, data: memoryview, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
+    ) -> asyncio.Future[object]:
+        """Raises `InternalTopic`."""
+        raise InternalTopic(f"topic {self.topic} is FlyQ's own; offsets are committed, not produced")
+
+    async def delete_records(self, before_offset: int) -> int:
+        """Raises `InternalTopic`."""
+        raise InternalTopic(f"topic {self.topic} is FlyQ's own; its records expire by themselves")
+
+    def read(
+        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
+    ) -> ReadResult | asyncio.Future[ReadResult]:
+        """See `ServedPartition`. Raises `OffsetOutOfRange`, `FencedLeaderEpoch`, `NotReady` (also after damage),
+        `LogClosed`; so may the future."""
+        log, watermark = self.log, self._check_fetch(offset, leader_epoch)
+        if offset == watermark:
+            return ReadResult(b"", offset, offset)
+        try:
+            found = log.read(offset, max_bytes, watermark, cached_only=True)
+        except CorruptLog as error:
+            raise self._harmed(error) from error
+        return found if found is not None else asyncio.ensure_future(self._from_disk(log, offset, max_bytes, watermark))
+
+    async def _from_disk(self, log: Log, offset: int, max_bytes: int, watermark: int) -> ReadResult:
+        try:
+            found = await self._context.run(log.read, offset, max_bytes, watermark)
+        except CorruptLog as error:
+            raise self._harmed(error) from error
+        assert found is not None
+        return found
+
+    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]:
+        """See `ServedPartition`. Raises as `read`."""
+        watermark = self._check_fetch(before, leader_epoch)
+        try:
+            return await self._context.run(self.log.read_backwards, before, max_bytes, watermark)
+        except CorruptLog as error:
+            raise self._harmed(error) from error
+
+    def _check_fetch(self, offset: int, leader_epoch: int) -> int:
+        """The high watermark, if `offset` can be asked for."""
+        self._check()
+        if 0 <= leader_epoch < self.leader_epoch:
+            raise FencedLeaderEpoch(details={"leader_epoch": self.leader_epoch})
+        start, watermark = self.log.log_start_offset, self.log.high_watermark
+        if not start <= offset <= watermark:
+            raise OffsetOutOfRange(
+                f"partition {self.id.partition} of {self.topic} has the offsets {start} to {watermark}",
+                {"start": start, "end": watermark},
+            )
+        return watermark
+
+    def _harmed(self, error: CorruptLog) -> NotReady:
+        """The state has everything: the log is written anew."""
+        _log.warning("a log of committed offsets is written anew: %s", error.message)
+        self.rebuilding = True
+        self._rebuild()
+        return self._not_ready()
+
+    def _not_ready(self) -> NotReady:
+        return NotReady(f"partition {self.id.partition} of {self.topic} is being written anew; retry shortly")
+
+    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
+        """See `ServedPartition`."""
+        if self.rebuilding or self.high_watermark > offset:
+            asyncio.get_running_loop().call_soon(wake)
+            return _nothing
+        return self._readers.add(offset, wake)
+
+    async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
+        """See `ServedPartition`."""
+        self._check()
+        try:
+            return await self._context.run(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)
+        except CorruptLog as error:
+            raise self._harmed(error) from error
+
+    def advanced(self) -> None:
+        """The log has grown, or is another one."""
+        self._readers.advanced(self.high_watermark)
+
+    def close(self) -> None:
+        """Let everybody look why."""
+        self.rebuilding = True
+        self._readers.wake_all()
+
+    def _check(self) -> None:
+        if self.rebuilding:
+            raise self._not_ready()
+        if self.log.closed:
+            raise LogClosed("the broker is stopping")
+
+
+def _nothing() -> None:
+    """Takes nothing back."""

@@ -1,0 +1,1 @@
+"""Health checks, metric collectors and recent history."""

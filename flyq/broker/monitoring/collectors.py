@@ -1,0 +1,138 @@
+"""Numbers of a broker that exist anyway, told when the metrics are read: connections, cluster, consensus, disk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.monitoring.health import HealthFacts, not_healthy
+from flyq.broker.services.interfaces import Services
+from flyq.model.errors import (
+    BrokerBusy,
+    FlyqError,
+    GroupFull,
+    NotAuthorized,
+    PartitionOverloaded,
+    RecordTooLarge,
+    StorageFull,
+    TooManyProducers,
+)
+from flyq.net.registry import ConnectionRegistry
+from flyq.replica.manager import PartitionManager
+from flyq.telemetry.exposition import Snapshot
+from flyq.telemetry.metrics import one, reading
+from flyq.version import __version__
+
+LIMITS: dict[type[FlyqError], str] = {
+    BrokerBusy: "busy",
+    StorageFull: "disk",
+    PartitionOverloaded: "partition-queue",
+    RecordTooLarge: "record-size",
+    TooManyProducers: "producers",
+    GroupFull: "group-members",
+}
+"""Errors that say that a limit was reached."""
+
+
+class BrokerReadings:
+    """`snapshots` is a source of metrics."""
+
+    def __init__(
+        self,
+        services: Services,
+        registry: ConnectionRegistry,
+        partitions: PartitionManager,
+        control_plane: ControlPlane,
+        facts: Callable[[], HealthFacts],
+    ) -> None:
+        self._services = services
+        self._registry = registry
+        self._partitions = partitions
+        self._control_plane = control_plane
+        self._facts = facts
+
+    def snapshots(self) -> Iterable[Snapshot | None]:
+        """All of them."""
+        yield from self._broker()
+        yield from self._connections()
+        yield from self._cluster()
+        yield from self._consensus()
+        yield from self._replication()
+
+    def _broker(self) -> Iterator[Snapshot]:
+        facts = self._facts()
+        yield reading("flyq_build_info", [((__version__,), 1)])
+        codes = dict.fromkeys(reason.code for reason in not_healthy(facts))
+        yield reading("flyq_health_problems", [((code,), 1) for code in codes])
+        yield one("flyq_partitions_offline", len(facts.offline))
+        if facts.disk_free is not None and facts.disk_total is not None:
+            yield one("flyq_disk_free_bytes", facts.disk_free)
+            yield one("flyq_disk_total_bytes", facts.disk_total)
+
+    def _connections(self) -> Iterator[Snapshot]:
+        registry, links = self._registry, self._control_plane.links()
+        errors = self._services.metrics.errors()
+        yield reading("flyq_connections", [(("client",), len(registry.connections)), (("broker",), links.connected)])
+        refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
+        yield reading("flyq_limit_refusals_total", refused)
+        failures = [
+            (("peer",), links.refused),
+            (("login",), self._services.metrics.logins.cell("refused").value),
+            (("principal",), errors.get(NotAuthorized.code, 0)),
+        ]
+        yield reading("flyq_auth_failures_total", failures)
+        yield one("flyq_request_memory_bytes", registry.budget.used)
+        yield one("flyq_request_memory_waits_total", registry.memory_waits)
+        waits = [((limit,), seconds) for limit, seconds in registry.waits.items()]
+        yield reading("flyq_quota_throttle_seconds_total", waits)
+        yield one("flyq_unsent_answer_bytes", registry.unsent)
+
+    def _cluster(self) -> Iterator[Snapshot | None]:
+        image, me = self._services.image(), self._services.broker_id
+        self._services.metrics.keep_topics(image.topics_by_name)
+        leaderless = under_replicated = under_min_isr = led = 0
+        for topic in list(image.topics_by_id.values()):
+            min_insync = image.min_insync(topic)
+            for partition in topic.partitions:
+                leaderless += partition.leader is None
+                led += partition.leader == me
+                under_replicated += len(partition.isr) < len(partition.replicas)
+                under_min_isr += len(partition.isr) < min_insync
+            yield None
+        yield one("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
+        yield one("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
+        yield one("flyq_cluster_topics", len(image.topics_by_id))
+        yield one("flyq_cluster_partitions", image.partition_count)
+        yield one("flyq_partitions_leaderless", leaderless)
+        yield one("flyq_partitions_under_replicated", under_replicated)
+        yield one("flyq_partitions_under_min_isr", under_min_isr)
+        yield one("flyq_partitions_led", led)
+
+    def _consensus(self) -> Iterator[Snapshot]:
+        try:
+            state, counts = self._control_plane.raft.describe(), self._control_plane.raft.counts()
+        except FlyqError:  # it is starting, or has ended
+            return
+        yield one("flyq_raft_is_leader", int(self._control_plane.consensus.is_leader()))
+        yield one("flyq_raft_term", state.term)
+        yield one("flyq_raft_commit_index", state.commit)
+        yield one("flyq_raft_applied_index", counts.applied)
+        yield one("flyq_raft_leader_changes_total", counts.leader_changes)
+        yield one("flyq_raft_proposals_total", counts.proposals)
+        yield one("flyq_raft_proposals_pending", state.pending_proposals)
+        others = [voter for voter in state.voters if voter.node_id != state.node_id and voter.matched >= 0]
+        lags = [((str(voter.node_id),), max(0, state.last - voter.matched)) for voter in others]
+        yield reading("flyq_raft_follower_lag_entries", lags)
+
+    def _replication(self) -> Iterator[Snapshot]:
+        partitions = self._partitions
+        yield one("flyq_log_deleted_segments_total", partitions.context.deleted_segments)
+        yield one("flyq_log_damaged_copies_total", partitions.context.damaged_copies)
+        yield one("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
+        yield one("flyq_scrub_oldest_seconds", partitions.scrubber.oldest_seconds())
+        if partitions.shell is not None:
+            yield one("flyq_isr_shrinks_total", partitions.shell.isr_changes.shrinks)
+            yield one("flyq_isr_expands_total", partitions.shell.isr_changes.expands)
+        total = partitions.compactor.history.total
+        yield reading("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
+        yield one("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)

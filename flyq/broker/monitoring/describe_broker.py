@@ -1,0 +1,110 @@
+"""What this broker tells of itself (34): its process, disk, clock, certificates, and why it needs attention."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple, cast
+
+from flyq.broker.monitoring.health import HealthFacts, not_healthy
+from flyq.broker.services.interfaces import Services
+from flyq.broker.settings import BrokerSettings
+from flyq.host import process
+from flyq.model.limits import MIB
+from flyq.net.registry import ConnectionRegistry
+from flyq.protocol.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
+from flyq.protocol.request import Reply, Request
+from flyq.telemetry.metrics import HistogramCell
+from flyq.version import __version__
+
+MAX_METRICS = 2 * MIB
+"""Bytes; what is beyond is cut off. `/metrics` has all."""
+
+
+class _Process(NamedTuple):
+    open_files: int
+    open_files_limit: int
+    resident_bytes: int
+    filesystem: str
+
+
+class DescribeBrokerHandler:
+    """A coroutine: the system is asked in a worker."""
+
+    def __init__(
+        self,
+        services: Services,
+        settings: BrokerSettings,
+        registry: ConnectionRegistry,
+        facts: Callable[[], HealthFacts],
+        metrics: Callable[[], Awaitable[bytes]],
+    ) -> None:
+        """`metrics`: all of them as text."""
+        self._services = services
+        self._settings = settings
+        self._registry = registry
+        self._facts = facts
+        self._metrics = metrics
+        self._started_ms = services.wall_ms()
+
+    async def __call__(self, request: Request) -> Reply:
+        """Raises nothing."""
+        services, settings = self._services, self._settings
+        wanted = cast(DescribeBrokerRequest, request.message).metrics
+        metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""
+        loop = asyncio.get_running_loop()
+        found = await loop.run_in_executor(services.workers, self._look)
+        certificates = await loop.run_in_executor(services.workers, settings.certificates)
+        image, facts = services.image(), self._facts()
+        me = image.brokers.get(services.broker_id)
+        return Reply(
+            DescribeBrokerResponse(
+                broker_id=services.broker_id,
+                cluster_id=services.cluster_id,
+                version=__version__,
+                python=process.python_version(),
+                event_loop=type(loop).__module__.partition(".")[0],
+                incarnation=me.incarnation if me is not None else 0,
+                started_ms=self._started_ms,
+                wall_ms=services.wall_ms(),
+                level=me.level if me is not None else 1,
+                feature_level=image.feature_level,
+                filesystem=found.filesystem,
+                disk_free=-1 if facts.disk_free is None else facts.disk_free,
+                disk_total=-1 if facts.disk_total is None else facts.disk_total,
+                open_files=found.open_files,
+                open_files_limit=found.open_files_limit,
+                resident_bytes=found.resident_bytes,
+                connections=len(self._registry.connections),
+                encrypted=settings.encrypted,
+                exposed=settings.exposed,
+                fsync=latency(services.metrics.fsync),
+                loop_lag=latency(services.metrics.loop_lag),
+                certificates=list(certificates),
+                reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
+            ),
+            (metrics,) if metrics else (),
+        )
+
+    def _look(self) -> _Process:
+        count, limit = process.open_files()
+        return _Process(count, limit, process.resident_bytes(), process.filesystem_of(self._settings.data_dir))
+
+
+def latency(cell: HistogramCell) -> LatencyInfo:
+    """A histogram in a few numbers."""
+    count = sum(cell.counts)
+    if not count:
+        return LatencyInfo()
+    p50, p99 = (_quantile(cell.bounds, cell.counts, share) for share in (0.5, 0.99))
+    return LatencyInfo(count, round(cell.total / count * 1e6), p50, p99)
+
+
+def _quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> int:
+    """The upper bound (us) of the bucket in which it lies; twice the last one beyond it."""
+    wanted, seen = share * sum(counts), 0
+    for bound, count in zip(bounds, counts, strict=False):
+        seen += count
+        if seen >= wanted:
+            return round(bound * 1e6)
+    return round(bounds[-1] * 2e6)

@@ -1,0 +1,81 @@
+"""Why a partition is unhealthy: a pure judgement over the metadata and what its leader knows of the followers.
+
+Kinds, the worst first: `offline` (its leader cannot serve it), `leaderless`, `under-min-isr` (acks=all cannot be
+written), `under-replicated` (a replica is not in sync), `follower-lag` (one that counts as in sync is falling behind).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.leaderless import state_of, unfenced, why_leaderless
+from flyq.model.reasons import FOLLOWER_LAG, LEADERLESS, OFFLINE, UNDER_MIN_ISR, UNDER_REPLICATED
+
+LAG_SECONDS = 2.5
+"""Half of replica.lag.time.max (L7): a follower in sync that is behind for that long will soon not be."""
+
+
+class FollowerProgress(NamedTuple):
+    """What a leader knows of a follower: it holds the leader's records below `matched` (-1 = not known yet),
+    `lag_records` are missing, and `caught_up_seconds` ago it had all that the leader had."""
+
+    matched: int
+    lag_records: int
+    caught_up_seconds: float
+
+
+Lags = Mapping[int, tuple[int, int, float]]
+"""`FollowerProgress` by broker; empty where the partition is not led."""
+
+
+class Problem(NamedTuple):
+    """One reason: what it is, and a sentence for people."""
+
+    kind: str
+    reason: str
+
+
+def partition_problems(
+    image: MetadataImage,
+    state: PartitionState,
+    min_insync: int,
+    lags: Lags | None = None,
+    *,
+    offline: str = "",
+    lag_seconds: float = LAG_SECONDS,
+) -> list[Problem]:
+    """Everything that is wrong with a partition, the worst first; empty = healthy. `min_insync` is its M (M0), `lags`
+    what its leader knows, `offline` why this broker, its leader, cannot serve it."""
+    known = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
+    found = [Problem(OFFLINE, f"broker {state.leader} leads it and cannot serve it: {offline}")] if offline else []
+    if state.leader is None:
+        return [*found, Problem(LEADERLESS, why_leaderless(image, state))]
+    missing = [replica for replica in state.replicas if replica not in state.isr]
+    why = "; ".join(_why_not_in_sync(image, replica, known.get(replica)) for replica in missing)
+    if len(state.isr) < min_insync:
+        needed = f"{len(state.isr)} of the {min_insync} replicas that acks=all needs are in sync"
+        found.append(Problem(UNDER_MIN_ISR, f"{needed}: {why}"))
+    elif missing:
+        found.append(Problem(UNDER_REPLICATED, why))
+    for replica in state.isr:
+        progress = known.get(replica)
+        if progress is not None and progress.lag_records > 0 and progress.caught_up_seconds > lag_seconds:
+            behind = f"{_records(progress.lag_records)} behind, for {progress.caught_up_seconds:.1f} s"
+            found.append(Problem(FOLLOWER_LAG, f"broker {replica} counts as in sync and is {behind}"))
+    return found
+
+
+def _why_not_in_sync(image: MetadataImage, replica: int, progress: FollowerProgress | None) -> str:
+    if replica not in unfenced(image, (replica,)):
+        return f"{state_of(image, replica)} and not in sync"
+    if progress is None or progress.matched < 0:
+        return f"broker {replica} is not in sync"
+    if progress.lag_records <= 0:
+        return f"broker {replica} has caught up and is about to be in sync"
+    return f"broker {replica} is not in sync, {_records(progress.lag_records)} behind"
+
+
+def _records(count: int) -> str:
+    return f"{count:,} record" + ("" if count == 1 else "s")

@@ -1,0 +1,40 @@
+"""Everything that a broker's metrics are read from, put together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.groups.lag import GroupLag
+from flyq.broker.monitoring.collectors import BrokerReadings
+from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.monitoring.observation import Observation
+from flyq.broker.monitoring.partition_collectors import PartitionReadings
+from flyq.broker.services.interfaces import Services
+from flyq.net.registry import ConnectionRegistry
+from flyq.replica.manager import PartitionManager
+from flyq.storage.datadir.disk_reserve import DiskRoom
+
+
+def observe(
+    services: Services,
+    registry: ConnectionRegistry,
+    partitions: PartitionManager,
+    control_plane: ControlPlane,
+    facts: Callable[[], HealthFacts],
+    room: DiskRoom,
+    *,
+    by_topic: bool,
+) -> tuple[Observation, GroupLag]:
+    """Begin to watch, and let `services.metrics` tell all that there is to tell. Stop the first that is returned."""
+    metrics = services.metrics.metrics
+    observation = Observation(services.metrics, services.workers, registry, room)
+    observation.start()
+    logs = PartitionReadings(partitions, services.secondary, services.wall_ms, by_topic=by_topic)
+    lag = GroupLag(services, by_topic=by_topic)
+    for prepare in (observation.prepare, logs.prepare, lag.refresh):
+        metrics.preparation(prepare)
+    readings = BrokerReadings(services, registry, partitions, control_plane, facts)
+    for source in (observation.snapshots, readings.snapshots, logs.snapshots, lag.snapshots):
+        metrics.source(source)
+    return observation, lag

@@ -1,0 +1,91 @@
+"""What must be watched while a broker runs: the lag of the event loop, pauses of the garbage collector, the free space
+of the disk, answers that nobody reads; and the process itself when somebody reads the metrics.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+from collections.abc import Iterable
+from concurrent.futures import Executor
+
+from flyq.broker.native.slow_clients import AnswerPressure
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.host import process
+from flyq.host.clock import stopwatch
+from flyq.net.registry import ConnectionRegistry
+from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.telemetry.exposition import Snapshot
+from flyq.telemetry.metrics import one
+
+_log = logging.getLogger("flyq.broker")
+
+_TICK_SECONDS = 0.5
+_DISK_SECONDS = 5.0
+
+
+class Observation:
+    """`start` and `stop` on the loop; `prepare`, then `snapshots` for metrics."""
+
+    def __init__(self, counts: BrokerMetrics, workers: Executor, registry: ConnectionRegistry, room: DiskRoom) -> None:
+        self._counts = counts
+        self._workers = workers
+        self._room = room
+        self._loop = asyncio.get_running_loop()
+        self._pressure = AnswerPressure(registry)
+        self._tick: asyncio.TimerHandle | None = None
+        self._disk_due = 0.0
+        self._collection_began = 0.0
+        self._process: dict[str, float] = {}
+        self.disk: tuple[int, int] | None = None
+
+    def start(self) -> None:
+        """Begin to watch."""
+        gc.callbacks.append(self._collecting)
+        self._plan()
+
+    def stop(self) -> None:
+        """Watch no more."""
+        if self._tick is not None:
+            gc.callbacks.remove(self._collecting)
+            self._tick.cancel()
+            self._tick = None
+
+    def _plan(self) -> None:
+        self._tick = self._loop.call_later(_TICK_SECONDS, self._ticked, self._loop.time() + _TICK_SECONDS)
+
+    def _ticked(self, due: float) -> None:
+        now = self._loop.time()
+        self._counts.loop_lag.observe(max(0.0, now - due))
+        self._pressure.look(now)
+        if now >= self._disk_due:
+            self._disk_due = now + _DISK_SECONDS
+            self._loop.run_in_executor(self._workers, self._look_at_disk)
+        self._plan()
+
+    def _collecting(self, phase: str, info: dict[str, int]) -> None:
+        """In whichever thread the collector runs; all others wait for it, and it never runs twice at once."""
+        if phase == "start":
+            self._collection_began = stopwatch()
+        else:
+            self._counts.gc_pauses[info["generation"]].observe(stopwatch() - self._collection_began)
+
+    def _look_at_disk(self) -> None:
+        """In a worker: the call can hang with a broken disk."""
+        try:
+            usage = self._room.look()
+        except OSError as error:
+            _log.warning("the free space of the data folder cannot be read: %s", error)
+            return
+        self.disk = usage.free, usage.total
+
+    async def prepare(self) -> None:
+        """Ask the system about the process, and the disk if that was not done yet, in a worker."""
+        if self.disk is None:
+            await self._loop.run_in_executor(self._workers, self._look_at_disk)
+        self._process = await self._loop.run_in_executor(self._workers, process.numbers)
+
+    def snapshots(self) -> Iterable[Snapshot]:
+        """The process as it was at the last `prepare`."""
+        return [one(f"process_{name}", number) for name, number in self._process.items()]

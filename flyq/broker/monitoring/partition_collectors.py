@@ -1,0 +1,169 @@
+"""Numbers of the partitions that this broker has, told when somebody reads the metrics: logs, followers, indexes,
+compaction. What needs a lock or many steps is looked at in a worker before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+
+from flyq.broker.monitoring.series import Series
+from flyq.model.limits import MIB
+from flyq.replica.maintenance.secondary import SecondaryIndexes
+from flyq.replica.manager import PartitionManager
+from flyq.replica.partition import Partition
+from flyq.storage.compaction.backlog import Outlook
+from flyq.telemetry.exposition import Snapshot
+
+OFFSET_INDEX = "offset"
+"""Label of the index by offset and time; secondary indexes have their field's."""
+FRESH_SECONDS = 1.0
+"""What was looked at in a worker is told again for so long."""
+
+_LOGS = (
+    "flyq_partition_log_start_offset",
+    "flyq_partition_high_watermark",
+    "flyq_partition_log_end_offset",
+    "flyq_partition_log_size_bytes",
+    "flyq_partition_segments",
+    "flyq_partition_is_leader",
+)
+_FOLLOWERS = ("flyq_follower_lag_records", "flyq_follower_lag_seconds")
+_INDEXES = (
+    "flyq_index_density",
+    "flyq_index_record_density",
+    "flyq_index_size_bytes",
+    "flyq_index_gaps",
+    "flyq_index_segments_to_build",
+    "flyq_index_stale_bytes",
+    "flyq_index_stale_records",
+    "flyq_index_staleness_seconds",
+    "flyq_index_last_build_timestamp_seconds",
+)
+
+
+class PartitionReadings:
+    """`prepare`, then `snapshots`. `by_topic`: one series for each topic instead of one for each partition."""
+
+    def __init__(
+        self,
+        partitions: PartitionManager,
+        secondary: SecondaryIndexes | None,
+        wall_ms: Callable[[], int],
+        *,
+        by_topic: bool = False,
+    ) -> None:
+        self._partitions = partitions
+        self._indexes = secondary
+        self._wall_ms = wall_ms
+        self._by_topic = by_topic
+        self._loop = asyncio.get_running_loop()
+        self._fresh_until = 0.0
+        self._dirty: list[tuple[tuple[str, ...], float]] = []
+
+    # -- in a worker --------------------------------------------------------------------------------------
+
+    async def prepare(self) -> None:
+        """Look at the logs that are compacted. Raises nothing for a single one."""
+        if self._loop.time() < self._fresh_until:
+            return
+        served = list(self._partitions.partitions)
+        compacted = [partition for partition in served if partition.config.compacts]
+        looks = await self._partitions.compactor.outlooks(compacted) if compacted else []
+        self._dirty = [
+            (_labels(partition), look.ratio)
+            for partition, look in zip(compacted, looks, strict=True)
+            if isinstance(look, Outlook)
+        ]
+        self._fresh_until = self._loop.time() + FRESH_SECONDS
+
+    # -- when somebody reads ------------------------------------------------------------------------------
+
+    def snapshots(self) -> Iterable[Snapshot | None]:
+        """All of them; others may go on after each partition."""
+        served = list(self._partitions.partitions)
+        yield from self._logs(served)
+        yield from self._followers(served)
+        yield from self._secondary()
+        dirty = Series("flyq_compaction_dirty_ratio", self._by_topic)
+        for labels, ratio in self._dirty:
+            dirty.add(labels, ratio)
+        yield dirty.snapshot()
+
+    def _logs(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:
+        logs = [Series(name, self._by_topic) for name in _LOGS]
+        indexes = [Series(name, self._by_topic) for name in _INDEXES]
+        now_ms = self._wall_ms()
+        for partition in served:
+            log, labels = partition.log, _labels(partition)
+            numbers, state = log.numbers(), log.index_state()
+            of_log: tuple[float, ...] = (
+                log.log_start_offset,
+                log.high_watermark,
+                log.log_end_offset,
+                numbers.size,
+                numbers.segments,
+                int(partition.leads),
+            )
+            of_index: tuple[float, ...] = (
+                numbers.index_entries * MIB / numbers.size if numbers.size else 0.0,
+                numbers.index_entries * 1000 / numbers.records if numbers.records else 0.0,
+                numbers.index_bytes,
+                len(state.gaps),
+                state.to_build,
+                state.stale_bytes,
+                state.stale_records,
+                state.stale_ms(now_ms) / 1000,
+                max(0, state.built_ms) / 1000,
+            )
+            _add(logs, labels, of_log)
+            _add(indexes, (*labels, OFFSET_INDEX), of_index)
+            yield None
+        for one in (*logs, *indexes):
+            yield one.snapshot()
+
+    def _followers(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:
+        records, seconds = (Series(name, self._by_topic) for name in _FOLLOWERS)
+        for partition in served:
+            behind = partition.follower_lag()
+            if not behind:
+                continue
+            labels, all_of_it = _labels(partition), partition.log_end_offset - partition.log_start_offset
+            for follower, (_, lag, ago) in behind.items():
+                key = (*labels, str(follower))
+                records.add(key, lag if lag >= 0 else all_of_it)
+                seconds.add(key, ago)
+            yield None
+        yield records.snapshot()
+        yield seconds.snapshot()
+
+    def _secondary(self) -> Iterator[Snapshot | None]:
+        series = [Series(name, self._by_topic) for name in (*_INDEXES, "flyq_index_unreadable_records")]
+        for partition, fields in self._indexes.describe_all() if self._indexes is not None else ():
+            size = partition.log.size_bytes
+            for field in fields:
+                numbers = (
+                    field.entries * MIB / size if size else 0.0,
+                    field.entries * 1000 / field.records if field.records else 0.0,
+                    field.size + field.memory,
+                    len(field.gaps),
+                    field.stale_segments,
+                    field.stale_bytes,
+                    field.stale_records,
+                    field.stale_seconds,
+                    field.built_ms / 1000,
+                    field.failures,
+                )
+                _add(series, (*_labels(partition), field.field), numbers)
+            yield None
+        for one in series:
+            yield one.snapshot()
+
+
+def _add(series: Sequence[Series], labels: tuple[str, ...], numbers: Sequence[float]) -> None:
+    for one, number in zip(series, numbers, strict=True):
+        one.add(labels, number)
+
+
+def _labels(partition: Partition) -> tuple[str, ...]:
+    return partition.topic, str(partition.id.partition)

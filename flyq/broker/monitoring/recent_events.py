@@ -1,0 +1,166 @@
+"""What happened on a broker lately, in sentences for people: who changed what, leaders that moved, topics that came and
+went, brokers that were lost, requests that took long. In memory, the newest few hundred of each kind.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from flyq.metadata.image.delta import Delta, Moved, Placed, delta_between
+from flyq.metadata.image.image import BrokerState, MetadataImage
+from flyq.metadata.image.records import Record
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.messages.history import EventInfo
+
+ADMIN, LEADERS, REPLICAS, TOPICS = "admin", "leaders", "replicas", "topics"
+DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"
+KEPT = 200
+"""Of each kind, so that many of one do not push out the others."""
+SLOW_SECONDS = 1.0
+SLOW_TOGETHER_MS = 10_000
+_NAMED = 5
+_MAY_WAIT = frozenset(
+    (
+        apis.FETCH.key, apis.GROUP_HEARTBEAT.key, apis.CREATE_TOPICS.key, apis.DELETE_TOPICS.key,
+        apis.TRANSFER_RAFT.key, apis.VERIFY_INDEXES.key,
+    )
+)  # fmt: skip
+"""These take as long as what they wait for."""
+
+
+class _Slow(NamedTuple):
+    """Slow requests of one API that are told together."""
+
+    event: EventInfo
+    times: int
+    seconds: float
+
+
+class RecentEvents:
+    """`changed` is told of metadata, `request` of finished requests; `add` takes what others know."""
+
+    def __init__(self, wall_ms: Callable[[], int]) -> None:
+        self._wall_ms = wall_ms
+        self._kinds: dict[str, deque[EventInfo]] = {}
+        self._slow: dict[int, _Slow] = {}
+        self._starts: dict[tuple[str, int], int] = {}
+        self.leader_changes = 0
+        """Partitions that got another leader since the start."""
+
+    def add(self, kind: str, text: str, *, who: str = "", topic: str = "", index: int = 0) -> None:
+        """It happened just now."""
+        event = EventInfo(self._wall_ms(), kind, text[:1000], who, topic, index)
+        self._kinds.setdefault(kind, deque(maxlen=KEPT)).append(event)
+
+    def since(self, since_ms: int) -> list[EventInfo]:
+        """The oldest first."""
+        found = [event for events in self._kinds.values() for event in events if event.at_ms >= since_ms]
+        return sorted(found, key=lambda event: event.at_ms)
+
+    def request(self, api: Api, seconds: float, error: int) -> None:
+        """A request was answered. Those that are slow at the same time are one event."""
+        if seconds < SLOW_SECONDS or api.key in _MAY_WAIT:
+            return
+        last, now = self._slow.get(api.key), self._wall_ms()
+        if last is None or not 0 <= now - last.event.at_ms < SLOW_TOGETHER_MS:
+            failed = f", and failed with error {error}" if error else ""
+            self.add(SLOW, f"{api.name} took {seconds:.1f} s{failed}")
+            self._slow[api.key] = _Slow(self._kinds[SLOW][-1], 1, seconds)
+            return
+        last = self._slow[api.key] = _Slow(last.event, last.times + 1, max(last.seconds, seconds))
+        last.event.text = f"{last.times} requests {api.name} took up to {last.seconds:.1f} s"
+
+    def log_starts(self, now: dict[tuple[str, int], int]) -> None:
+        """First offsets of what is led here, by topic and partition, once in a while: where they have risen, retention
+        or somebody has deleted records."""
+        risen = [(*place, start) for place, start in now.items() if start > self._starts.get(place, start)]
+        self._starts = now
+        if len(risen) == 1:
+            [(topic, partition, start)] = risen
+            self.add(DELETIONS, f"old records of {topic}-{partition} are gone: it begins at {start:,} now", topic=topic)
+        elif risen:
+            names = _some([f"{topic}-{partition}" for topic, partition, _ in risen])
+            self.add(DELETIONS, f"old records are gone: {names}", topic=_only({topic for topic, *_ in risen}))
+
+    def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        """See `metadata_watch.Told`. What a snapshot brings at once happened some time ago: only the result is told."""
+        if before.topics_by_id is after.topics_by_id and before.brokers == after.brokers:
+            return
+        delta = delta_between(before, after, records)
+        self.leader_changes += sum(move.before.leader != move.after.leader for move in delta.moved)
+        for kind, text, topic in told(before, after, delta):
+            self.add(kind, text, topic=topic, index=after.index)
+
+
+def told(before: MetadataImage, after: MetadataImage, delta: Delta) -> Iterator[tuple[str, str, str]]:
+    """(kind, sentence, topic if it is about one)."""
+    for broker in delta.brokers:
+        text = _of_broker(before.brokers.get(broker), after.brokers.get(broker))
+        if text:
+            yield BROKERS, f"broker {broker} {text}", ""
+    names = {topic for topic in (placed.topic.name for placed in delta.appeared) if before.topic(topic) is None}
+    if names:
+        yield TOPICS, f"created: {_some(sorted(names))}", _only(names)
+    grown = {placed.topic.name for placed in delta.appeared} - names
+    if grown:
+        yield TOPICS, f"got more partitions: {_some(sorted(grown))}", _only(grown)
+    gone = {placed.topic.name for placed in delta.vanished}
+    if gone:
+        yield TOPICS, f"deleted: {_some(sorted(gone))}", ""
+    yield from _of_leaders([move for move in delta.moved if move.before.leader != move.after.leader])
+    yield from _of_replicas(delta.moved)
+
+
+def _of_broker(before: BrokerState | None, after: BrokerState | None) -> str:
+    if after is None:
+        return ""
+    if before is None:
+        return "joined the cluster"
+    if after.incarnation != before.incarnation:
+        return "started"
+    if after.fenced != before.fenced:
+        return "is not heard any more: it is fenced and leads nothing" if after.fenced else "is heard again"
+    return ""
+
+
+def _of_leaders(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
+    if len(moves) <= _NAMED:
+        for topic, old, new in moves:
+            came = f"is led by broker {new.leader} now" if new.leader is not None else "has no leader"
+            was = f", before by broker {old.leader}" if old.leader is not None else ""
+            yield LEADERS, f"{topic.name}-{new.partition} {came}{was if new.leader is not None else ''}", topic.name
+        return
+    counts = Counter((move.before.leader, move.after.leader) for move in moves)
+    ways = ", ".join(
+        f"{_broker(old)} to {_broker(new)}: {count}" for (old, new), count in sorted(counts.items(), key=str)
+    )
+    yield LEADERS, f"{len(moves)} partitions have another leader ({ways})", _only({m.topic.name for m in moves})
+
+
+def _of_replicas(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
+    """By broker: one that goes away leaves the in-sync sets of all its partitions."""
+    changes: dict[tuple[int, bool], list[Placed]] = {}
+    for topic, old, new in moves:
+        for broker in {*old.isr} ^ {*new.isr}:
+            changes.setdefault((broker, broker in new.isr), []).append(Placed(topic, new))
+    for (broker, back), where in sorted(changes.items(), key=lambda item: item[0]):
+        names = _some([f"{topic.name}-{partition.partition}" for topic, partition in where])
+        text = f"broker {broker} is in sync again" if back else f"broker {broker} is not in sync"
+        yield REPLICAS, f"{text}: {names}", _only({placed.topic.name for placed in where})
+
+
+def _broker(number: int | None) -> str:
+    return "nobody" if number is None else f"broker {number}"
+
+
+def _some(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
+    return ", ".join(names[:_NAMED]) + more
+
+
+def _only(names: Iterable[str]) -> str:
+    found = {*names}
+    return found.pop() if len(found) == 1 else ""

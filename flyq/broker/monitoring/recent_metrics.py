@@ -1,0 +1,97 @@
+"""A broker's last minutes in numbers: what was counted between two looks at the metrics, as a pure difference."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, NamedTuple
+
+from flyq.protocol.messages.history import SampleInfo
+from flyq.telemetry.metrics import Metrics
+
+Histogram = tuple[Sequence[float], Sequence[int]]
+"""Upper bounds in seconds, and counts: one more than bounds."""
+_NOTHING: Histogram = ((), (0,))
+
+
+class Totals(NamedTuple):
+    """Counted since the broker started."""
+
+    received_bytes: float = 0
+    received_records: float = 0
+    sent_bytes: float = 0
+    requests: float = 0
+    errors: float = 0
+    produce: Histogram = _NOTHING
+    fsync: Histogram = _NOTHING
+    loop_lag: Histogram = _NOTHING
+
+
+def read_totals(metrics: Metrics) -> Totals:
+    """On the event loop; some microseconds a hundred topics."""
+    requests = _samples(metrics, "flyq_requests_total")
+    return Totals(
+        received_bytes=_sum(metrics, "flyq_topic_received_bytes_total"),
+        received_records=_sum(metrics, "flyq_topic_received_records_total"),
+        sent_bytes=_sum(metrics, "flyq_topic_sent_bytes_total"),
+        requests=sum(value for _, value in requests),
+        errors=sum(value for labels, value in requests if labels[-1] != "0"),
+        produce=_histogram(metrics, "flyq_request_duration_seconds", ("produce", "total")),
+        fsync=_histogram(metrics, "flyq_log_fsync_duration_seconds", ()),
+        loop_lag=_histogram(metrics, "flyq_event_loop_lag_seconds", ()),
+    )
+
+
+def sample(before: Totals, now: Totals, at_ms: int, took_ms: int, leader_changes: int) -> SampleInfo:
+    """What was counted between the two. Counters of deleted topics are gone, so a difference may be below 0: it counts
+    as 0."""
+    return SampleInfo(
+        at_ms=at_ms,
+        took_ms=took_ms,
+        received_bytes=_more(before.received_bytes, now.received_bytes),
+        received_records=_more(before.received_records, now.received_records),
+        sent_bytes=_more(before.sent_bytes, now.sent_bytes),
+        requests=_more(before.requests, now.requests),
+        errors=_more(before.errors, now.errors),
+        produce_p99_us=quantile_us(before.produce, now.produce),
+        fsync_p99_us=quantile_us(before.fsync, now.fsync),
+        loop_lag_p99_us=quantile_us(before.loop_lag, now.loop_lag),
+        leader_changes=leader_changes,
+    )
+
+
+def quantile_us(before: Histogram, now: Histogram, share: float = 0.99) -> int:
+    """Of the values observed in between, in microseconds; -1 = there were none. Inside a bucket values count as spread
+    evenly; beyond the last bound as twice that."""
+    bounds, counts = now
+    earlier = before[1] if len(before[1]) == len(counts) else (0,) * len(counts)
+    new = [after - old for after, old in zip(counts, earlier, strict=True)]
+    total = sum(new)
+    if total <= 0 or not bounds:
+        return -1
+    wanted, seen, low = share * total, 0, 0.0
+    for bound, count in zip(bounds, new, strict=False):
+        if count and seen + count >= wanted:
+            return round((low + (bound - low) * (wanted - seen) / count) * 1e6)
+        seen += count
+        low = bound
+    return round(bounds[-1] * 2e6)
+
+
+def _more(before: float, now: float) -> int:
+    return max(0, round(now - before))
+
+
+def _samples(metrics: Metrics, name: str) -> Collection[tuple[tuple[str, ...], Any]]:
+    found = metrics.read(name)
+    return [] if found is None else found.samples
+
+
+def _sum(metrics: Metrics, name: str) -> float:
+    return float(sum(value for _, value in _samples(metrics, name)))
+
+
+def _histogram(metrics: Metrics, name: str, labels: tuple[str, ...]) -> Histogram:
+    for found, (bounds, counts, _) in _samples(metrics, name):
+        if found == labels:
+            return bounds, counts
+    return _NOTHING

@@ -1,0 +1,1 @@
+"""Request handling for the native protocol."""

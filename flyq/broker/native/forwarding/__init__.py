@@ -1,0 +1,1 @@
+"""Forwarding of requests to partition leaders."""

@@ -1,0 +1,87 @@
+"""A request on its way from the broker that it reached to the one that leads its partitions, as bytes and back.
+
+Body of a FORWARD call: strict CBOR array `[version, api key, api version, principal, client id, remote address, number,
+instead of, flags, message]`; the message is the request's own metadata as a byte string, the payload is the call's. The
+answer's body is the metadata of the response, its payload that of the response; acks=0 has an empty body.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from flyq.host.filesystem import Buffer
+from flyq.model import cbor
+from flyq.model.errors import InvalidRequest, MalformedCbor
+from flyq.model.limits import KIB, MAX_METADATA
+from flyq.protocol.apis import Api, find_api
+from flyq.protocol.codec import decode_message, encode_message
+from flyq.protocol.messages.core import Message
+from flyq.protocol.request import Peer, Request
+
+VERSION = 1
+MAX_BODY = MAX_METADATA + 4 * KIB
+"""The request's metadata and what stands before it."""
+_WAIT_ONLY = 1
+
+_Name = Annotated[str, Meta(max_length=512)]
+_U16 = Annotated[int, Meta(ge=0, lt=2**16)]
+_Count = Annotated[int, Meta(ge=0, lt=2**53)]
+
+
+class _Wire(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    version: _U16
+    api_key: _U16
+    api_version: _U16
+    principal: _Name
+    client_id: _Name
+    remote: _Name
+    number: _Count
+    instead_of: _Count
+    flags: _U16
+    message: bytes
+
+
+class Forwarded(NamedTuple):
+    """`number` names a fetch that waits (0 = nothing that waits). `instead_of`: the sender waits for that number no
+    longer. `wait_only`: a fetch that is answered without records, once there are some."""
+
+    api: Api
+    version: int
+    message: Message
+    peer: Peer
+    number: int = 0
+    instead_of: int = 0
+    wait_only: bool = False
+
+
+def encode_forwarded(
+    request: Request, message: Message, *, number: int = 0, instead_of: int = 0, wait_only: bool = False
+) -> bytes:
+    """`message` is what of the request goes to one leader; who asks goes along."""
+    peer = request.peer
+    wire = [
+        VERSION, request.api.key, request.version, peer.principal[:512], peer.client_id[:512], peer.remote[:512],
+        number, instead_of, _WAIT_ONLY if wait_only else 0, encode_message(message),
+    ]  # fmt: skip
+    return cbor.encode(wire)
+
+
+def decode_forwarded(body: Buffer) -> Forwarded:
+    """Total: a request, or `InvalidRequest`, `UnknownApi`, `UnsupportedVersion`. Its peer never forwards again."""
+    if len(body) > MAX_BODY:
+        raise InvalidRequest(f"a forwarded request has {len(body)} bytes of metadata, {MAX_BODY} are allowed")
+    try:
+        wire = msgspec.convert(cbor.decode(body), _Wire, builtin_types=(bytes,))
+    except MalformedCbor as error:
+        raise InvalidRequest(f"a forwarded request is not valid: {error.message}") from None
+    except msgspec.ValidationError as error:
+        raise InvalidRequest(f"a forwarded request does not fit: {error}") from None
+    if wire.version != VERSION or wire.flags > _WAIT_ONLY:
+        raise InvalidRequest(f"a forwarded request of version {wire.version}, flags {wire.flags} is not known here")
+    api = find_api(wire.api_key, wire.api_version)
+    peer = Peer(remote=wire.remote, principal=wire.principal, client_id=wire.client_id, forward=False)
+    message = decode_message(api.request, wire.message)
+    return Forwarded(api, wire.api_version, message, peer, wire.number, wire.instead_of, bool(wire.flags & _WAIT_ONLY))

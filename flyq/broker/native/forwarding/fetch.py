@@ -1,0 +1,149 @@
+"""A fetch of which other brokers lead partitions: reads are gated, waits hold nothing.
+
+Everything is read at once, wherever it is. When that is too little, every leader is asked to wait without sending
+records, and the first that has some (or an error) ends the wait: all is read once more. So an idle consumer costs no
+memory here or there, what is read at the same time is bounded for each leader, and a merged answer never waits for a
+partition in which nothing happens.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from flyq.broker.native.forwarding.codec import encode_forwarded
+from flyq.broker.native.forwarding.split import Answer, Pieces, cut, failed, merge
+from flyq.broker.native.handlers.fetch_wait import MAX_MIN_BYTES, MAX_WAIT_MS
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import BrokerBusy
+from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
+from flyq.protocol.messages import core as m
+from flyq.protocol.request import Reply, Request
+
+READ_BYTES = 2 * MIB
+"""Records of one forwarded read (or one batch, if that is larger)."""
+READS_PER_LEADER = 4
+"""Forwarded reads under way to one broker, for all clients together; the others wait their turn."""
+READ_SECONDS = 5.0
+WAIT_GRACE_SECONDS = 1.0
+_PRESSED = 64 * KIB
+
+Here = Callable[[Request, Sequence[int]], Awaitable[Answer]]
+There = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[Answer]]
+"""Ask this broker, or another: request, broker, places, body, payload, seconds. Neither raises a `FlyqError`."""
+
+
+class ForwardedFetches:
+    """What all of them share. `allowance` gives the bytes that one answer may have now."""
+
+    def __init__(self, me: int, here: Here, there: There, allowance: Callable[[], int]) -> None:
+        self.me = me
+        self.here = here
+        self.there = there
+        self.allowance = allowance
+        self.numbers = itertools.count(1)
+        self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.left_behind: set[asyncio.Task[Answer]] = set()
+        """Waits that nobody needs any more and whose end has not come yet."""
+        self._gates: dict[int, asyncio.Semaphore] = {}
+
+    def gate(self, broker: int) -> asyncio.Semaphore:
+        """Hold it while a read of that broker is under way."""
+        return self._gates.setdefault(broker, asyncio.Semaphore(READS_PER_LEADER))
+
+    def stop(self) -> None:
+        """The broker is stopping: nobody waits any longer."""
+        if not self.stopped.done():
+            self.stopped.set_result(None)
+
+
+class ForwardedFetch:
+    """One."""
+
+    def __init__(self, owner: ForwardedFetches, request: Request, pieces: Pieces) -> None:
+        self._owner = owner
+        self._request = request
+        self._message = cast(m.FetchRequest, request.message)
+        self._pieces = pieces
+        self._loop = asyncio.get_running_loop()
+        self._waits: dict[int, int] = {}
+        """Broker -> the number of the wait that it may still hold for this fetch."""
+
+    async def run(self) -> Reply:
+        """The reply; errors of partitions are in it."""
+        message = self._message
+        deadline = self._loop.time() + min(message.max_wait_ms, MAX_WAIT_MS) / 1000
+        answers = await self._read()
+        waits = message.max_wait_ms and not message.backwards
+        if waits and not self._is_enough(answers) and await self._wait(deadline):
+            answers = await self._read()
+        response, payload = merge(self._request.api, len(message.partitions), answers)
+        return Reply(response, payload)
+
+    def _is_enough(self, answers: list[tuple[list[int], Answer]]) -> bool:
+        results = [result for _, answer in answers for result in answer.results]
+        total = sum(result.size for result in results)
+        least = min(self._message.min_bytes, MAX_MIN_BYTES)
+        return any(result.error for result in results) or (total > 0 and total >= least)
+
+    # -- reading ------------------------------------------------------------------------------------------
+
+    async def _read(self) -> list[tuple[list[int], Answer]]:
+        room = min(self._message.max_bytes, MAX_FETCH_BYTES, self._owner.allowance())
+        share = room // len(self._pieces)
+        asked = [self._read_one(broker, places, room, share) for broker, places in self._pieces.items()]
+        return list(zip(self._pieces.values(), await asyncio.gather(*asked), strict=True))
+
+    async def _read_one(self, broker: int, places: list[int], room: int, share: int) -> Answer:
+        owner, request = self._owner, self._request
+        if broker == owner.me:
+            return await owner.here(replace(request, message=self._changed(0, share)), places)
+        if room <= _PRESSED:
+            busy = BrokerBusy("too much waits for peers who do not read; retry with backoff")
+            return failed(request.api, self._message, places, busy)
+        message = cut(self._changed(0, min(share, READ_BYTES)), places)
+        body = encode_forwarded(request, message, instead_of=self._waits.pop(broker, 0))
+        async with owner.gate(broker):
+            return await owner.there(request, broker, places, body, (), READ_SECONDS)
+
+    def _changed(self, max_wait_ms: int, max_bytes: int) -> m.FetchRequest:
+        return replace(self._message, max_wait_ms=max_wait_ms, max_bytes=max_bytes)
+
+    # -- waiting ------------------------------------------------------------------------------------------
+
+    async def _wait(self, deadline: float) -> bool:
+        """Until somebody has something, or the time is over. False = the broker stops."""
+        left = deadline - self._loop.time()
+        if left <= 0:
+            return True
+        message = self._changed(max(1, int(left * 1000)), self._message.max_bytes)
+        tasks = [self._wait_one(broker, places, message, left) for broker, places in self._pieces.items()]
+        stopped = self._owner.stopped
+        waiting: list[asyncio.Future[Any]] = [*tasks, stopped]
+        await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+        for task, broker in zip(tasks, self._pieces, strict=True):
+            if task.done():
+                self._waits.pop(broker, None)
+            elif broker == self._owner.me:
+                task.cancel()
+            else:  # its broker is told by the read that follows, and answers
+                self._owner.left_behind.add(task)
+                task.add_done_callback(self._owner.left_behind.discard)
+        return not stopped.done()
+
+    def _wait_one(self, broker: int, places: list[int], message: m.FetchRequest, left: float) -> asyncio.Task[Answer]:
+        owner, request = self._owner, self._request
+        if broker == owner.me:
+            return asyncio.ensure_future(_as_task(owner.here(replace(request, message=message), places)))
+        number = self._waits[broker] = next(owner.numbers)
+        body = encode_forwarded(request, cut(message, places), number=number, wait_only=True)
+        asked = owner.there(request, broker, places, body, (), left + WAIT_GRACE_SECONDS)
+        return asyncio.ensure_future(_as_task(asked))
+
+
+async def _as_task(answer: Awaitable[Answer]) -> Answer:
+    return await answer

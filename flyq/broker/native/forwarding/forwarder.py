@@ -1,0 +1,343 @@
+"""Requests for partitions that other brokers lead: passed on once to the right one, with the principal of who asks.
+
+Out: what concerns partitions that are led here runs here, the rest goes to its leaders by a FORWARD call each, at once
+and in the order of requests; the answers are put together. In: a request from a peer runs through the pipeline as if
+it had come from its client, and is never passed on again, so two brokers with different metadata cannot play ball.
+
+What a leader says of a partition is the answer. A leader that cannot be reached is NOT_AVAILABLE (nothing was done);
+one that does not answer a write leaves it open: RequestTimedOut with `outcome: unknown` in its details.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeAlias, cast
+
+from msgspec.structs import replace
+
+from flyq.broker.native.forwarding.codec import decode_forwarded, encode_forwarded
+from flyq.broker.native.forwarding.fetch import ForwardedFetch, ForwardedFetches
+from flyq.broker.native.forwarding.split import (
+    OF_BROKERS,
+    SHAPES,
+    Answer,
+    Pieces,
+    by_leader,
+    check_sizes,
+    cut,
+    cut_payload,
+    failed,
+    fitting,
+    joined,
+    merge,
+)
+from flyq.broker.services.interfaces import PeerCalls, Services
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import (
+    BrokerBusy,
+    BrokerUnreachable,
+    ConnectionLost,
+    FlyqError,
+    InvalidRequest,
+    NotAvailable,
+    OutcomeUnknown,
+    RequestTimedOut,
+    UnknownBroker,
+)
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MIB
+from flyq.protocol import apis
+from flyq.protocol.codec import decode_message, encode_message
+from flyq.protocol.messages import core as m
+from flyq.protocol.request import Reply, Request
+from flyq.replica.peers.calls import Method
+
+MOST_FORWARDS = 2_000
+"""Requests of clients that wait here for another broker; further ones are told to come back."""
+RECEIVED_BYTES = 64 * MIB
+"""Payload of forwarded requests under way on the receiving side, from all peers."""
+GRACE_SECONDS = 0.5
+"""What the leader gets beyond the time that the request allows it; a client's own grace is longer."""
+LOOK_UP_SECONDS = 10.0
+"""For requests that name no time."""
+OTHER_SECONDS = 2.0
+"""For questions about another broker: who asks wants to know soon that it is silent."""
+
+Result: TypeAlias = Reply | Awaitable[Reply | None] | None
+
+
+class Forwarding:
+    """Both sides. `handle` is the pipeline behind this, `receive` that for what peers pass on; `route` and `receive`
+    take their place in the order of calls before they return."""
+
+    def __init__(
+        self,
+        services: Services,
+        calls: PeerCalls,
+        handle: Callable[[Request], Result],
+        receive: Callable[[Request], Result],
+    ) -> None:
+        self._services = services
+        self._calls = calls
+        self._handle = handle
+        self._handle_received = receive
+        self._me = services.broker_id
+        self._fetches = ForwardedFetches(self._me, self._here, self._ask, services.answer_allowance)
+        self._under_way = 0
+        self._received = 0
+        self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
+
+    def stop(self) -> None:
+        """The broker is stopping: fetches that wait elsewhere are answered."""
+        self._fetches.stop()
+
+    # -- out ----------------------------------------------------------------------------------------------
+
+    def route(self, request: Request) -> Result:
+        """The answer to a client's request that `SHAPES` knows. Raises as the handler, and `BrokerBusy`."""
+        if request.api is apis.DESCRIBE_LOGS:
+            return self._route_logs(request)
+        message: Any = request.message
+        partitions = message.partitions
+        if len(partitions) == 1:
+            leader = self._leader_of(partitions[0].topic_id, partitions[0].partition)
+            if leader == self._me:
+                return self._handle(request)
+            pieces: Pieces = {leader: [0]}
+        else:
+            pieces = by_leader(partitions, self._leader_of)
+            if len(pieces) < 2 and (not pieces or self._me in pieces):
+                return self._handle(request)
+        self._check_room()
+        if request.api is apis.FETCH:
+            return self._counted(ForwardedFetch(self._fetches, request, pieces).run())
+        if request.api is apis.PRODUCE:
+            check_sizes(message, request.payload)
+        return self._counted(self._gather(request, self._start(request, pieces)))
+
+    async def ask_broker(self, request: Request, broker: int) -> Reply:
+        """What `broker` says of itself. Raises its error, `UnknownBroker`, and `BrokerUnreachable`, `RequestTimedOut`,
+        `OutcomeUnknown` when it does not answer."""
+        known = self._services.image().brokers
+        if broker not in known:
+            raise UnknownBroker(f"there is no broker {broker}; there are {', '.join(map(str, sorted(known)))}")
+        self._check_room()
+        body = encode_forwarded(request, request.message)
+        try:
+            head, payload = await self._calls.call(broker, Method.FORWARD, body, timeout=OTHER_SECONDS)
+        except BrokerUnreachable:
+            raise BrokerUnreachable(f"broker {broker} cannot be reached from broker {self._me}") from None
+        return Reply(decode_message(request.api.response, head), (payload,) if len(payload) else ())
+
+    def _leader_of(self, topic_id: int, partition: int) -> int:
+        """This broker also where nobody leads, or nothing is known: its handler says why."""
+        state = self._services.image().partition(PartitionId(topic_id, partition))
+        return self._me if state is None or state.leader is None else state.leader
+
+    def _check_room(self) -> None:
+        if self._under_way >= MOST_FORWARDS:
+            raise BrokerBusy(f"{self._under_way} requests wait here for other brokers; retry with backoff")
+
+    def _counted(self, work: Any) -> asyncio.Task[Reply | None]:
+        task: asyncio.Task[Reply | None] = asyncio.get_running_loop().create_task(work, name="flyq-forward")
+        self._under_way += 1
+        task.add_done_callback(self._finished)
+        return task
+
+    def _finished(self, _: object) -> None:
+        self._under_way -= 1
+
+    def _start(self, request: Request, pieces: Pieces) -> list[tuple[list[int], Awaitable[Answer]]]:
+        """Every piece is on its way, or appended here, when this returns: later requests come behind it."""
+        loop = asyncio.get_running_loop()
+        started: list[tuple[list[int], Awaitable[Answer]]] = []
+        for broker, places in pieces.items():
+            if broker == self._me:
+                started.append((places, self._here(request, places)))
+            else:
+                started.append((places, loop.create_task(self._there(request, broker, places))))
+        return started
+
+    def _here(self, request: Request, places: Sequence[int]) -> Awaitable[Answer]:
+        """The part that is led here; an error of the whole is one of each of its partitions."""
+        message: Any = request.message
+        payload = request.payload
+        if request.api is apis.PRODUCE:
+            payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
+        loop = asyncio.get_running_loop()
+        done: asyncio.Future[Answer] = loop.create_future()
+        try:
+            result = self._handle(replace(request, message=cut(message, places), payload=payload))
+        except FlyqError as error:
+            done.set_result(failed(request.api, message, places, error))
+            return done
+        if result is not None and not isinstance(result, Reply):
+            return loop.create_task(self._later(request, places, result))
+        done.set_result(_local(result))
+        return done
+
+    async def _later(self, request: Request, places: Sequence[int], result: Awaitable[Reply | None]) -> Answer:
+        try:
+            return _local(await result)
+        except FlyqError as error:
+            return failed(request.api, request.message, places, error)
+
+    async def _there(self, request: Request, broker: int, places: list[int]) -> Answer:
+        message: Any = request.message
+        payload = cut_payload(message, request.payload, places) if request.api is apis.PRODUCE else ()
+        allowed = getattr(message, "timeout_ms", None)
+        timeout = LOOK_UP_SECONDS if allowed is None else allowed / 1000 + GRACE_SECONDS
+        body = encode_forwarded(request, cut(message, places))
+        return await self._ask(request, broker, places, body, payload, timeout)
+
+    async def _ask(
+        self,
+        request: Request,
+        broker: int,
+        places: Sequence[int],
+        body: bytes,
+        payload: Sequence[Buffer],
+        timeout: float,
+    ) -> Answer:
+        """One call; whatever comes of it is an answer about `places`."""
+        api, message = request.api, cast(Any, request.message)
+        try:
+            head, answered = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
+            if not head and getattr(message, "acks", None) == 0:
+                return Answer(())
+            response: Any = decode_message(SHAPES[api.key].response, head)
+        except FlyqError as error:
+            told = self._unanswered(request, broker, error)
+            self._services.metrics.forwarded(api.name, told.code)
+            return failed(api, message, places, told)
+        self._services.metrics.forwarded(api.name, 0)
+        return fitting(api, message, places, Answer(response.partitions, (answered,)), broker)
+
+    def _unanswered(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
+        """What a client is told of a call that failed; it is about the request, not about the way it took."""
+        way = f"broker {broker}, which leads it, "
+        if isinstance(error, BrokerUnreachable):
+            return NotAvailable(f"{way}cannot be reached from broker {self._me}: {error.message}")
+        if not isinstance(error, OutcomeUnknown | RequestTimedOut | ConnectionLost):
+            return error
+        if request.api in (apis.PRODUCE, apis.DELETE_RECORDS):
+            return RequestTimedOut(
+                f"{way}was sent the request and did not answer broker {self._me}: it may be done",
+                {"outcome": "unknown"},
+            )
+        return NotAvailable(f"{way}did not answer broker {self._me}: {error.message}")
+
+    async def _gather(self, request: Request, started: list[tuple[list[int], Awaitable[Answer]]]) -> Reply | None:
+        message: Any = request.message
+        answers = [(places, await answer) for places, answer in started]
+        if getattr(message, "acks", None) == 0:
+            return None
+        response, payload = merge(request.api, len(message.partitions), answers)
+        settled = [answer.settled for _, answer in answers if answer.settled is not None]
+        return Reply(response, payload, settled[0] if settled else None)
+
+    # -- logs ---------------------------------------------------------------------------------------------
+
+    def _route_logs(self, request: Request) -> Result:
+        """A page is chosen here; what is led elsewhere is described by its leader, which has the newest copy."""
+        reply = self._handle(request)
+        if reply is None or isinstance(reply, Reply):
+            return self._route_page(request, reply)
+        return self._route_detailed(request, reply)
+
+    async def _route_detailed(self, request: Request, reply: Awaitable[Reply | None]) -> Reply | None:
+        """The disk was asked for details of segments."""
+        routed = self._route_page(request, await reply)
+        return routed if routed is None or isinstance(routed, Reply) else await routed
+
+    def _route_page(self, request: Request, reply: Reply | None) -> Result:
+        if reply is None:
+            return None
+        rows = cast(m.DescribeLogsResponse, reply.message).partitions
+        pieces: Pieces = {}
+        for at, row in enumerate(rows):
+            leader = self._leader_of(row.topic_id, row.partition)
+            if leader != self._me:
+                pieces.setdefault(leader, []).append(at)
+        if not pieces:
+            return reply
+        self._check_room()
+        return self._counted(self._complete_logs(request, reply, pieces))
+
+    async def _complete_logs(self, request: Request, reply: Reply, pieces: Pieces) -> Reply:
+        page = cast(m.DescribeLogsResponse, reply.message)
+        wanted = cast(m.DescribeLogsRequest, request.message)
+        refs = [m.PartitionRef(row.topic_id, row.partition) for row in page.partitions]
+        asked = replace(request, message=m.DescribeLogsRequest([], None, wanted.segments, refs, wanted.details))
+        for places, answer in self._start(asked, pieces):
+            for at, row in zip(places, (await answer).results, strict=True):
+                row.topic = page.partitions[at].topic
+                page.partitions[at] = row
+        return reply
+
+    # -- in -----------------------------------------------------------------------------------------------
+
+    def receive(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
+        """A peer's FORWARD call. What is awaited raises `FlyqError`."""
+        forwarded = decode_forwarded(body)
+        if forwarded.api.key not in SHAPES and forwarded.api.key not in OF_BROKERS:
+            raise InvalidRequest(f"{forwarded.api.name} is not forwarded: every broker answers it")
+        self._give_up(peer, forwarded.instead_of)
+        size = len(payload)
+        if self._received and self._received + size > RECEIVED_BYTES:
+            raise BrokerBusy(f"{self._received} bytes of forwarded requests are under way here; retry with backoff")
+        if payload.readonly:
+            payload = memoryview(bytearray(payload))  # a leader stamps offsets in place
+        request = Request(forwarded.api, forwarded.version, 0, forwarded.message, payload, forwarded.peer)
+        result = self._handle_received(request)
+        if forwarded.number and isinstance(result, asyncio.Future):
+            key = (peer, forwarded.number)
+            self._waiting[key] = result
+            result.add_done_callback(lambda _: self._waiting.pop(key, None))
+        self._received += size
+        return self._answer(result, size, forwarded.wait_only)
+
+    def _give_up(self, peer: int, number: int) -> None:
+        """The peer waits for that fetch no longer."""
+        waiting = self._waiting.pop((peer, number), None) if number else None
+        if waiting is not None:
+            waiting.cancel()
+
+    async def _answer(self, result: Result, size: int, wait_only: bool) -> tuple[bytes, Sequence[Buffer]]:
+        settled: asyncio.Future[Any] | None = None
+        try:
+            reply = result if result is None or isinstance(result, Reply) else await result
+            if reply is None:
+                return b"", ()
+            settled = reply.settled
+            if wait_only:
+                return _without_records(reply), ()
+            return encode_message(reply.message), reply.payload
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is not None and task.cancelling():
+                raise
+            raise NotAvailable("the broker that asked waits no longer") from None
+        finally:
+            if settled is None or settled.done():
+                self._received -= size
+            else:
+                settled.add_done_callback(lambda _: self._free(size))
+
+    def _free(self, size: int) -> None:
+        self._received -= size
+
+
+def _local(reply: Reply | None) -> Answer:
+    """What this broker's own handler said; nothing for acks=0."""
+    if reply is None:
+        return Answer(())
+    return Answer(cast(Any, reply.message).partitions, reply.payload, reply.settled)
+
+
+def _without_records(reply: Reply) -> bytes:
+    response = cast(m.FetchResponse, reply.message)
+    for result in response.partitions:
+        result.size = 0
+    return encode_message(response)

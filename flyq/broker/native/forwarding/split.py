@@ -1,0 +1,163 @@
+"""Requests about many partitions, cut by the broker that leads them, and their answers put together again: pure.
+
+Invariant: the answer has one result for each partition of the request, in its order, whoever gave it; the payload
+lies in the order of the results.
+"""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.codec import error_fields
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import log as lm
+from flyq.protocol.messages.lookup import LookupResponse, LookupResult
+
+Pieces = dict[int, list[int]]
+"""Broker -> which partitions of the request (their places in the list) are its."""
+
+
+class Shape(NamedTuple):
+    """What an API answers: one `result` a partition, in a list inside `response`."""
+
+    result: type[m.PartitionResult]
+    response: type[Any]
+
+
+SHAPES: Mapping[int, Shape] = {
+    apis.PRODUCE.key: Shape(m.ProduceResult, m.ProduceResponse),
+    apis.FETCH.key: Shape(m.FetchResult, m.FetchResponse),
+    apis.LIST_OFFSETS.key: Shape(m.OffsetResult, m.ListOffsetsResponse),
+    apis.LOOKUP.key: Shape(LookupResult, LookupResponse),
+    apis.DELETE_RECORDS.key: Shape(lm.DeleteRecordsResult, lm.DeleteRecordsResponse),
+    apis.DESCRIBE_LOGS.key: Shape(m.LogInfo, m.DescribeLogsResponse),
+}
+"""Requests that concern partitions and so have a leader to go to."""
+
+OF_BROKERS = frozenset(
+    api.key
+    for api in (
+        apis.DESCRIBE_PARTITIONS, apis.DESCRIBE_RAFT, apis.DESCRIBE_INDEXES, apis.DESCRIBE_COMPACTION,
+        apis.DESCRIBE_BROKER, apis.DESCRIBE_HISTORY,
+    )
+)  # fmt: skip
+"""Questions that every broker answers for itself; it passes on those about another one (`Request.broker`). They change
+nothing."""
+
+WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
+"""Their answers have a payload: `size` bytes a result."""
+
+
+class Answer(NamedTuple):
+    """What one broker said to its piece."""
+
+    results: Sequence[Any]
+    payload: Sequence[Buffer] = ()
+    settled: Future[Any] | None = None
+    """As in `Reply`."""
+
+
+def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> Pieces:
+    """`leader_of` gets topic id and partition. Brokers stand in the order of their first partition."""
+    pieces: Pieces = {}
+    for at, ref in enumerate(partitions):
+        pieces.setdefault(leader_of(ref.topic_id, ref.partition), []).append(at)
+    return pieces
+
+
+def cut(message: Any, places: Sequence[int]) -> Any:
+    """The same request about the partitions at `places` only."""
+    partitions = message.partitions
+    if len(places) == len(partitions):
+        return message
+    return msgspec.structs.replace(message, partitions=[partitions[at] for at in places])
+
+
+def check_sizes(message: m.ProduceRequest, payload: memoryview) -> None:
+    """Raise `InvalidRequest` when sizes and payload disagree: the cuts would be wrong."""
+    total = sum(partition.size for partition in message.partitions)
+    if total != len(payload):
+        raise InvalidRequest(f"the sizes of the partitions add up to {total} bytes, the payload has {len(payload)}")
+
+
+def cut_payload(message: m.ProduceRequest, payload: memoryview, places: Sequence[int]) -> list[memoryview]:
+    """The batches of the partitions at `places`, without a copy; neighbours stay together. The sizes are checked."""
+    starts = [0]
+    for partition in message.partitions:
+        starts.append(starts[-1] + partition.size)
+    found: list[memoryview] = []
+    at = 0
+    while at < len(places):
+        end = at
+        while end + 1 < len(places) and places[end + 1] == places[end] + 1:
+            end += 1
+        piece = payload[starts[places[at]] : starts[places[end] + 1]]
+        if len(piece):
+            found.append(piece)
+        at = end + 1
+    return found
+
+
+def joined(pieces: Sequence[memoryview]) -> memoryview:
+    """One writable piece; a copy only where there are several."""
+    return pieces[0] if len(pieces) == 1 else memoryview(bytearray().join(pieces))
+
+
+def failed(api: Api, message: Any, places: Sequence[int], error: FlyqError) -> Answer:
+    """An answer that says `error` of every partition at `places`."""
+    result, fields = SHAPES[api.key].result, error_fields(error)
+    refs = [message.partitions[at] for at in places]
+    return Answer([result(topic_id=ref.topic_id, partition=ref.partition, **fields) for ref in refs])
+
+
+def fitting(api: Api, message: Any, places: Sequence[int], answer: Answer, broker: int) -> Answer:
+    """The answer, if it fits the piece that `broker` was asked about; else a failed one."""
+    partitions = message.partitions
+    fits = len(answer.results) == len(places) and all(
+        (result.topic_id, result.partition) == (partitions[at].topic_id, partitions[at].partition)
+        for at, result in zip(places, answer.results, strict=False)
+    )
+    if fits and api in WITH_BATCHES:
+        fits = sum(max(result.size, 0) for result in answer.results) == sum(map(len, answer.payload))
+    if fits:
+        return answer
+    return failed(api, message, places, NotAvailable(f"the answer of broker {broker} does not fit what it was asked"))
+
+
+def merge(api: Api, count: int, answers: Iterable[tuple[Sequence[int], Answer]]) -> tuple[m.Message, list[Buffer]]:
+    """The whole answer from those about pieces, each with its places; together they cover 0 to `count` - 1."""
+    results: list[Any] = [None] * count
+    payloads: list[Sequence[Buffer]] = [()] * count
+    for places, answer in answers:
+        buffers = by_size(answer.payload, [r.size for r in answer.results]) if api in WITH_BATCHES else ()
+        for number, at in enumerate(places):
+            results[at] = answer.results[number]
+            if buffers:
+                payloads[at] = buffers[number]
+    return SHAPES[api.key].response(results), [buffer for buffers in payloads for buffer in buffers]
+
+
+def by_size(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
+    """The payload in runs of `sizes` bytes, which add up to it; a buffer is cut only where it must be."""
+    found: list[list[Buffer]] = []
+    left = list(reversed(payload))
+    for size in sizes:
+        run: list[Buffer] = []
+        while size > 0:
+            buffer = left.pop()
+            if len(buffer) > size:
+                view = memoryview(buffer)
+                left.append(view[size:])
+                buffer = view[:size]
+            size -= len(buffer)
+            run.append(buffer)
+        found.append(run)
+    return found

@@ -1,0 +1,101 @@
+"""Producer ids for clients, taken from the metadata in blocks (M6, P1).
+
+The next block is asked for while the present one is half full, so that hardly anybody waits. A block whose command had
+an unknown outcome, or that a stopped broker had left, is never given out: ids are plenty, and unique for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+
+from flyq.broker.cluster.producer_owners import OWNERS_LEVEL
+from flyq.broker.services.interfaces import Services
+from flyq.metadata.commands.commands import (
+    AllocateProducerIds,
+    BumpProducerEpoch,
+    Command,
+    SetFeatureLevel,
+    encode_command,
+)
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import FlyqError, InvalidRequest, OutcomeUnknown
+from flyq.model.limits import PRODUCER_ID_BLOCK
+
+_ATTEMPTS = 3
+"""A command without a known outcome is proposed again, that often."""
+
+
+class ProducerIds:
+    """One per broker; everything runs on the event loop. Methods raise what consensus raises."""
+
+    def __init__(self, services: Services, block: int = PRODUCER_ID_BLOCK) -> None:
+        self._services = services
+        self._block = block
+        self._ranges: deque[range] = deque()
+        self._left = 0
+        self._refill: asyncio.Task[None] | None = None
+
+    async def take(self) -> int:
+        """An id that nobody ever had."""
+        while not self._ranges:
+            await asyncio.shield(self._refilling())
+        ids = self._ranges[0]
+        if len(ids) == 1:
+            self._ranges.popleft()
+        else:
+            self._ranges[0] = ids[1:]
+        self._left -= 1
+        if self._left < self._block // 2:
+            self._refilling()
+        return ids[0]
+
+    async def bump(self, producer_id: int, epoch: int) -> tuple[int, int]:
+        """The next (id, epoch) of a producer that is at `epoch`."""
+        reply = await self._propose(BumpProducerEpoch(producer_id, epoch))
+        return reply["producer_id"], reply["epoch"]
+
+    async def let_have_owners(self) -> None:
+        """M9: begin with owners once people have names and every broker knows of them."""
+        image = self._services.image()
+        if not image.security.enabled or image.feature_level >= OWNERS_LEVEL:
+            return
+        if all(broker.level >= OWNERS_LEVEL for broker in image.brokers.values()):
+            with contextlib.suppress(InvalidRequest):  # an older broker has come just now
+                await self._propose(SetFeatureLevel(OWNERS_LEVEL))
+
+    def _refilling(self) -> asyncio.Task[None]:
+        """The refill under way, which is begun if there is none: callers share it, and its failure."""
+        if self._refill is None:
+            self._refill = asyncio.get_running_loop().create_task(self._fetch(), name="flyq-producer-ids")
+            self._refill.add_done_callback(_looked_at)
+        return self._refill
+
+    async def _fetch(self) -> None:
+        try:
+            reply = await self._propose(AllocateProducerIds(self._services.broker_id, self._block))
+        finally:
+            self._refill = None
+        self._ranges.append(range(reply["first"], reply["first"] + reply["count"]))
+        self._left += reply["count"]
+
+    async def _propose(self, command: Command) -> dict[str, int]:
+        for attempt in range(_ATTEMPTS):
+            try:
+                applied = await self._services.consensus.propose(encode_command(command))
+            except OutcomeUnknown:
+                if attempt == _ATTEMPTS - 1:
+                    raise
+                continue
+            break
+        outcome = applied.result
+        if not isinstance(outcome, Outcome):
+            raise FlyqError(f"a metadata command gave {type(outcome).__name__}")
+        return outcome.reply.unwrap()
+
+
+def _looked_at(task: asyncio.Task[None]) -> None:
+    """Whoever waits is told of a failure; if nobody does, the next one asks again."""
+    if not task.cancelled():
+        task.exception()

@@ -1,0 +1,146 @@
+"""Waiting until a topic can be written wherever it lies: every live broker with a replica is asked.
+
+WAIT_SERVING: body `[1, timeout ms, topic id, partitions]`; answered with an empty body when the asked broker has taken
+up all that it holds of them and can write what it leads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.host.filesystem import Buffer
+from flyq.metadata.image.image import MetadataImage
+from flyq.model import cbor
+from flyq.model.errors import (
+    BrokerBusy,
+    BrokerShuttingDown,
+    BrokerUnreachable,
+    ConnectionLost,
+    InvalidRequest,
+    NotReady,
+    OutcomeUnknown,
+    PartitionOffline,
+    RequestTimedOut,
+)
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
+from flyq.replica.peers.calls import Method
+
+VERSION = 1
+PAUSE_SECONDS = 0.1
+MAX_TIMEOUT_MS = 600_000
+AT_ONCE = 16
+"""Waits that look at every change of the partitions: topics are taken up in the order of their creation, so that others
+need not look yet."""
+
+_LATER = (BrokerUnreachable, NotReady, OutcomeUnknown, RequestTimedOut, ConnectionLost, BrokerShuttingDown, BrokerBusy)
+
+
+class Waits(Protocol):
+    """The partitions of this broker."""
+
+    async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
+
+
+class ServingWait:
+    """Both sides of WAIT_SERVING. `calls` None = there are no other brokers."""
+
+    def __init__(
+        self, me: int, partitions: Waits, image: Callable[[], MetadataImage], calls: Calls | None = None
+    ) -> None:
+        self._me = me
+        self._partitions = partitions
+        self._image = image
+        self._calls = calls
+        self._gate = asyncio.Semaphore(AT_ONCE)
+
+    async def _here(self, topic_id: int, count: int, timeout: float) -> None:
+        deadline = asyncio.get_running_loop().time() + timeout
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._gate.acquire()
+        except TimeoutError:
+            raise RequestTimedOut("the partitions are created, but not all served yet") from None
+        try:
+            left = max(0.0, deadline - asyncio.get_running_loop().time())
+            await self._partitions.wait_until_serving(_partitions(topic_id, count), left)
+        finally:
+            self._gate.release()
+
+    async def wait(self, topic_id: int, count: int, deadline: float) -> None:
+        """Returns when partitions 0 to `count` - 1 are served by every live broker that holds them. `deadline` is the
+        loop's time. Raises `RequestTimedOut` (the topic is there, and not served everywhere yet), or why a partition
+        is offline where it is led."""
+        left = max(0.0, deadline - asyncio.get_running_loop().time())
+        here = self._here(topic_id, count, left)
+        others = self._others(topic_id)
+        if not others:
+            await here
+            return
+        async with _Together() as group:
+            group.create_task(here)
+            for broker in others:
+                group.create_task(self._ask(broker, topic_id, count, deadline))
+
+    def _others(self, topic_id: int) -> list[int]:
+        topic = self._image().topic_by_id(topic_id)
+        if self._calls is None or topic is None:
+            return []
+        return sorted({broker for state in topic.partitions for broker in state.replicas} - {self._me})
+
+    async def _ask(self, broker: int, topic_id: int, count: int, deadline: float) -> None:
+        loop = asyncio.get_running_loop()
+        assert self._calls is not None
+        while broker in self._image().brokers and broker not in self._image().fenced:
+            left = deadline - loop.time()
+            body = cbor.encode([VERSION, max(1, min(round(left * 1000), MAX_TIMEOUT_MS)), topic_id, count])
+            try:
+                await self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, left))
+            except PartitionOffline:
+                if self._leads(broker, topic_id, count):
+                    raise
+                return  # a copy that falls out of sync keeps nobody from writing
+            except _LATER as error:
+                if loop.time() + PAUSE_SECONDS >= deadline:
+                    raise RequestTimedOut(
+                        f"the partitions are there, but broker {broker} does not serve all of its own yet: "
+                        f"{error.message}"
+                    ) from None
+                await asyncio.sleep(PAUSE_SECONDS)
+            else:
+                return
+
+    def _leads(self, broker: int, topic_id: int, count: int) -> bool:
+        topic = self._image().topic_by_id(topic_id)
+        return topic is not None and any(state.leader == broker for state in topic.partitions[:count])
+
+    async def answer(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+        """WAIT_SERVING. Raises `MalformedCbor`, `InvalidRequest`, `RequestTimedOut`, `PartitionOffline`,
+        `BrokerShuttingDown`."""
+        fields: Any = cbor.decode(body)
+        if type(fields) is not list or len(fields) != 4 or any(type(field) is not int for field in fields):
+            raise InvalidRequest("WAIT_SERVING names version, timeout, topic id and number of partitions")
+        version, timeout_ms, topic_id, count = fields
+        if version != VERSION or not 0 < timeout_ms <= MAX_TIMEOUT_MS or not 0 < topic_id < 2**62:
+            raise InvalidRequest("WAIT_SERVING: version, timeout or topic id is out of range")
+        if not 0 < count <= MAX_PARTITIONS_PER_TOPIC:
+            raise InvalidRequest(f"WAIT_SERVING: a topic has 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {count}")
+        await self._here(topic_id, count, timeout_ms / 1000)
+        return b"", ()
+
+
+class _Together(asyncio.TaskGroup):
+    """A group of tasks whose first failure is raised as it is."""
+
+    async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
+        try:
+            await super().__aexit__(kind, error, trace)
+        except BaseExceptionGroup as group:
+            raise group.exceptions[0] from None
+
+
+def _partitions(topic_id: int, count: int) -> list[PartitionId]:
+    return [PartitionId(topic_id, number) for number in range(count)]

@@ -1,0 +1,177 @@
+"""`flyq admin acls`: rules that say who may do what."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from flyq.cli.admin.acl_options import Resource, operations_option, resource_options, rules
+from flyq.cli.admin.users import one_change
+from flyq.cli.common.exit_codes import FAILED
+from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
+from flyq.cli.common.output import JSON, Column, emit, emit_json
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import UsageError
+from flyq.model.security import Acl
+
+principal_argument = click.argument("principal", metavar="PRINCIPAL")
+deny_option = click.option("--deny", is_flag=True, help="A rule that forbids; it beats all that allow.")
+
+
+@click.group(epilog=EXIT_CODES)
+def acls() -> None:
+    """Rules: who may do what. A PRINCIPAL is User:NAME, User:* (everybody who has logged in), or anonymous."""
+
+
+@acls.command("list", epilog=EXIT_CODES)
+@click.argument("principals", nargs=-1, metavar="[PRINCIPAL]...")
+@format_option
+@target_options
+def list_acls(target: Target, principals: tuple[str, ...], form: str) -> int:
+    """Print rules, and whether they are enforced."""
+
+    async def work() -> tuple[bool, list[Acl]]:
+        async with target.connect() as client:
+            return await client.admin.are_acls_enforced(), await client.admin.describe_acls()
+
+    enforced, found = run_async(work())
+    rows = [_row(acl) for acl in found if not principals or acl.principal in principals]
+    columns = (
+        Column("PRINCIPAL", "principal"),
+        Column("RULE", "rule"),
+        Column("OPERATION", "operation"),
+        Column("KIND", "kind"),
+        Column("NAME", "name"),
+    )
+    emit(form, {"enforced": enforced, "acls": rows}, rows, columns)
+    if form != JSON and not enforced:
+        print("Rules are not enforced in this cluster: everybody may do everything.")
+    return 0
+
+
+def _row(acl: Acl) -> dict[str, Any]:
+    return {
+        "principal": acl.principal,
+        "rule": "allow" if acl.allow else "deny",
+        "operation": str(acl.operation),
+        "kind": str(acl.resource_kind),
+        "name": f"{acl.pattern}*" if acl.prefix else acl.pattern,
+    }
+
+
+@acls.command("create", epilog=EXIT_CODES)
+@principal_argument
+@operations_option
+@resource_options
+@deny_option
+@dry_run_option
+@format_option
+@target_options
+def create_acls(
+    target: Target,
+    principal: str,
+    operations: Sequence[str],
+    resources: Sequence[Resource],
+    deny: bool,
+    dry_run: bool,
+    form: str,
+) -> int:
+    """Add rules: one for each operation on each resource."""
+    wanted = rules(principal, operations, resources, allow=not deny)
+    return _change(target, wanted, (), form, dry_run=dry_run)
+
+
+@acls.command("delete", epilog=EXIT_CODES)
+@principal_argument
+@operations_option
+@resource_options
+@deny_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def delete_acls(
+    target: Target,
+    principal: str,
+    operations: Sequence[str],
+    resources: Sequence[Resource],
+    deny: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Take exactly these rules away."""
+    wanted = rules(principal, operations, resources, allow=not deny)
+    confirm(f"Delete {'; '.join(map(str, wanted))}?", yes=yes or dry_run)
+    return _change(target, (), wanted, form, dry_run=dry_run)
+
+
+def _change(target: Target, add: Sequence[Acl], remove: Sequence[Acl], form: str, *, dry_run: bool) -> int:
+    async def work() -> tuple[int, int]:
+        async with target.connect() as client:
+            return await client.admin.alter_acls(add, remove, validate_only=dry_run)
+
+    added, removed = run_async(work())
+    would = "would be " if dry_run else ""
+    if form == JSON:
+        emit_json({"added": added, "removed": removed})
+    elif add:
+        print(f"{added} rules {would}added, {len(add) - added} were there")
+    else:
+        print(f"{removed} rules {would}deleted, {len(remove) - removed} were not there")
+    return 0
+
+
+@acls.command("check", epilog=EXIT_CODES)
+@principal_argument
+@operations_option
+@resource_options
+@format_option
+@target_options
+def check_acls(
+    target: Target, principal: str, operations: Sequence[str], resources: Sequence[Resource], form: str
+) -> int:
+    """Say whether somebody may do something, and which rule decides. Ends with 1 when anything is denied."""
+    if any(resource.prefix or resource.pattern == "*" for resource in resources):
+        raise UsageError("check asks about one thing by its name, not about a pattern")
+
+    async def work() -> list[dict[str, Any]]:
+        rows = []
+        async with target.connect() as client:
+            for acl in rules(principal, operations, resources, allow=True):
+                answer = await client.admin.check_access(principal, acl.operation, acl.resource_kind, acl.pattern)
+                rows.append({**_row(acl), "allowed": answer.allowed, "reason": answer.reason})
+                del rows[-1]["rule"]
+        return rows
+
+    rows = run_async(work())
+    columns = (
+        Column("OPERATION", "operation"),
+        Column("KIND", "kind"),
+        Column("NAME", "name"),
+        Column("ALLOWED", "allowed", lambda allowed: "yes" if allowed else "no"),
+        Column("WHY", "reason"),
+    )
+    emit(form, {"checks": rows}, rows, columns)
+    return 0 if all(row["allowed"] for row in rows) else FAILED
+
+
+@acls.command("enforce", epilog=EXIT_CODES)
+@click.argument("switch", type=click.Choice(("on", "off")))
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def enforce_acls(target: Target, switch: str, dry_run: bool, yes: bool, form: str) -> int:
+    """Switch enforcing on or off for the whole cluster. Who switches it on must be logged in as a user that may do
+    everything."""
+    on = switch == "on"
+    question = "Deny everybody what no rule allows?" if on else "Let everybody who reaches the cluster do everything?"
+    confirm(question, yes=yes or dry_run)
+    done = "enforced" if on else "not enforced"
+    return one_change(
+        target, "rules", done, lambda client: client.admin.enforce_acls(on, validate_only=dry_run), dry_run=dry_run
+    ).finish(form)

@@ -1,0 +1,111 @@
+"""`flyq admin audit`: the audit log of a broker, read where it lies."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Any
+
+import click
+import msgspec
+
+from flyq.cli.common.exit_codes import OK, UNHEALTHY
+from flyq.cli.common.options import format_option
+from flyq.cli.common.output import JSON, Column, emit, emit_json
+from flyq.cli.root import EXIT_CODES
+from flyq.host.clock import SystemClock
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.errors import UsageError
+from flyq.model.times import EXAMPLES, format_time_ms, parse_time_ms
+from flyq.security.audit.files import FOLDER, contents
+from flyq.security.audit.log import EVENTS, read_line, verify
+
+FS = OsFileSystem()
+_WIDEST = 200
+"""Characters of a cell."""
+path_argument = click.argument("path")
+
+
+@click.group(epilog=EXIT_CODES)
+def audit() -> None:
+    """Logins, refusals and changes, as each broker has noted them.
+
+    PATH is a broker's data folder. Every broker notes what came to it: look at all of them.
+    """
+
+
+@audit.command("list", epilog=EXIT_CODES)
+@path_argument
+@click.option("-n", "--count", type=click.IntRange(1), default=100, show_default=True, help="The newest COUNT lines.")
+@click.option("--event", "events", multiple=True, type=click.Choice(EVENTS), help="Only these events.")
+@click.option("--who", help="Only of this user.")
+@click.option("--since", metavar="TIME", help=f"Nothing older: {EXAMPLES}.")
+@format_option
+def list_events(path: str, count: int, events: tuple[str, ...], who: str | None, since: str | None, form: str) -> int:
+    """Print what was noted, the oldest first. Very long texts are cut; the form json has them whole."""
+    start = 0 if since is None else parse_time_ms(since, SystemClock().wall_ms())
+    found: deque[dict[str, Any]] = deque(maxlen=count)
+    for _, content in _files(path):
+        for data in content.splitlines():
+            try:
+                line = read_line(data)
+            except msgspec.MsgspecError:
+                continue  # `verify` tells
+            named = who is None or line.who.removeprefix("User:") == who.removeprefix("User:")
+            if line.at_ms >= start and named and (not events or line.event in events):
+                row = msgspec.structs.asdict(line)
+                found.append({**row, "time": format_time_ms(line.at_ms), "outcome": line.outcome or "done"})
+    columns = (
+        Column("TIME", "time"),
+        Column("EVENT", "event"),
+        Column("WHO", "who", _short),
+        Column("FROM", "remote"),
+        Column("ABOUT", "about", _short),
+        Column("OUTCOME", "outcome", _short),
+        Column("TIMES", "times", number=True),
+    )
+    emit(form, {"events": list(found)}, list(found), columns)
+    return OK
+
+
+def _short(text: str) -> str:
+    """Anybody can try to log in by a name of a thousand characters, and a column is as wide as its widest cell."""
+    return text if len(text) <= _WIDEST else f"{text[: _WIDEST - 3]}..."
+
+
+@audit.command("verify", epilog=EXIT_CODES)
+@path_argument
+@click.option("--head", metavar="HASH", help="A hash that was printed before: it must still be in the log.")
+@format_option
+def verify_log(path: str, head: str | None, form: str) -> int:
+    """Check that no line was changed, taken out or put in. Exit code 10 when one was.
+
+    The newest hash is printed. Kept elsewhere and given as --head later, it shows that the end was not cut off.
+    """
+    verdict = verify(_files(path))
+    log = f"{path}/{FOLDER}"
+    faults: list[dict[str, Any]] = [{**fault._asdict(), "file": fault.file or log} for fault in verdict.faults]
+    if head is not None and not _knows(_files(path), head, verdict.head):
+        faults.append({"file": log, "line": 0, "what": f"no line has the hash {head[:64]}"})
+    if form == JSON:
+        lines = {"first": verdict.first, "last": verdict.last, "head": verdict.head, "torn": verdict.torn}
+        emit_json({"path": path, "healthy": not faults, **lines, "faults": faults})
+    else:
+        for fault in faults:
+            print(f"{fault['file']}, line {fault['line']}: {fault['what']}")
+        state = "NOT whole" if faults else "whole"
+        print(f"lines {verdict.first} to {verdict.last}: {state}; newest hash {verdict.head or '-'}")
+    return UNHEALTHY if faults else OK
+
+
+def _files(path: str) -> Iterable[tuple[str, bytes]]:
+    try:
+        yield from contents(FS, path)
+    except OSError as error:
+        raise UsageError(f"{path} has no audit log that can be read: {error.strerror or error}") from None
+
+
+def _knows(files: Iterable[tuple[str, bytes]], head: str, newest: str) -> bool:
+    """A line's hash stands in the line behind it."""
+    wanted = f'"prev":"{head}"'.encode()
+    return head == newest or any(wanted in content for _, content in files)

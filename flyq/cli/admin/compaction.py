@@ -1,0 +1,264 @@
+"""`flyq admin compaction`: what there is to compact, what keeps it, what was done; and doing it now."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.common.durations import short_seconds
+from flyq.cli.common.exit_codes import OK, PARTLY_FAILED
+from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
+    format_option,
+    numbers_option,
+    parse_numbers,
+    regex_option,
+    target_options,
+    topics_argument,
+    yes_option,
+)
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note, whole
+from flyq.cli.common.results import Results, error_document
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.root import EXIT_CODES
+from flyq.host.clock import SystemClock
+from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UnknownTopic, error_from_code
+from flyq.model.names import check_changeable
+from flyq.model.units import format_size
+
+if TYPE_CHECKING:
+    from flyq.client.admin.compaction import BrokerCompaction, CompactionOutcome
+    from flyq.client.api import Client
+    from flyq.protocol.messages.compaction import CompactionPass
+
+broker_option = click.option("--broker", "brokers", metavar="ID,...", help="Only the copies of these brokers.")
+
+
+@click.group(epilog=EXIT_CODES)
+def compaction() -> None:
+    """What there is to compact, what keeps it, what was done; doing it now."""
+
+
+# -- describe ---------------------------------------------------------------------------------------------
+
+
+@compaction.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@broker_option
+@regex_option
+@format_option
+@target_options
+def describe(
+    target: Target, names: tuple[str, ...], numbers: str | None, brokers: str | None, regex: bool, form: str
+) -> int:
+    """Print, for each copy of each partition, what is dirty, what of it may be compacted and what not and why, the last
+    pass, and what all passes gave back since the broker started. Without TOPIC all compacted topics."""
+
+    async def work() -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
+        async with target.connect() as client:
+            wanted = await topics_asked(client, names, regex=regex) if names else None
+            found, silent = await _copies(client, wanted)
+            return _chosen(found, parse_numbers(numbers), parse_numbers(brokers, "--broker")), silent
+
+    copies, silent = run_async(work())
+    rows, now_ms = [_row(one) for one in copies], SystemClock().wall_ms()
+    errors = [{"broker": broker, "error": error_document(error)} for broker, error in silent.items()]
+    emit(form, {"partitions": rows, "errors": errors}, [_cells(row, now_ms) for row in rows], COLUMNS)
+    for broker, error in silent.items():
+        note(f"flyq: error: broker {broker}: {error.message}")
+    return PARTLY_FAILED if silent else OK
+
+
+async def _copies(client: Client, names: list[str] | None) -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
+    """All that the brokers tell, and those that do not. Raises when none does, and for a topic that there is not."""
+    answers = await client.admin.compaction_by_broker(names, compacted_only=names is None)
+    silent = {broker: answer for broker, answer in answers.items() if isinstance(answer, FlyqError)}
+    for error in silent.values():
+        if isinstance(error, UnknownTopic) or len(silent) == len(answers):
+            raise error
+    copies = [one for answer in answers.values() if not isinstance(answer, FlyqError) for one in answer]
+    return sorted(copies, key=lambda one: (one.info.topic, one.info.partition, one.broker_id)), silent
+
+
+def _chosen(
+    copies: list[BrokerCompaction], numbers: list[int] | None, brokers: list[int] | None
+) -> list[BrokerCompaction]:
+    """Raises `UnknownPartition`, `UnknownBroker` when the choice leaves nothing of what there is."""
+    some = [one for one in copies if numbers is None or one.info.partition in numbers]
+    if copies and not some:
+        raise UnknownPartition(f"no topic asked for has a partition {', '.join(map(str, numbers or ()))}")
+    found = [one for one in some if brokers is None or one.broker_id in brokers]
+    if some and not found:
+        known = ", ".join(map(str, sorted({one.broker_id for one in some})))
+        raise UnknownBroker(f"none of these brokers has a copy that answers; {known} have")
+    return found
+
+
+def _row(one: BrokerCompaction) -> dict[str, Any]:
+    info = one.info
+    fields = whole(info)
+    failed = error_from_code(info.error, info.message, info.details) if info.error else None
+    for name in ("error", "message", "details", "topic", "partition"):
+        del fields[name]
+    for name in ("running", "last"):
+        fields[name] = _pass(getattr(info, name))
+    return {
+        "topic": info.topic,
+        "partition": info.partition,
+        "broker": one.broker_id,
+        **fields,
+        "bytes_per_second": one.bytes_per_second,
+        "error": error_document(failed),
+    }
+
+
+def _pass(done: CompactionPass | None) -> dict[str, Any] | None:
+    """With what it gave back, and how fast it was (bytes read and written, per second)."""
+    if done is None:
+        return None
+    moved = done.read_bytes + done.written_bytes
+    return {
+        **whole(done),
+        "reclaimed_bytes": done.size_before - done.size_after,
+        "removed_records": done.records_before - done.records_after,
+        "throughput": round(moved * 1000 / done.took_ms) if done.took_ms else None,
+    }
+
+
+def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
+    held = [f"{format_size(part['size'])} {part['reason']}" for part in row["held"]]
+    last = row["last"]
+    shown = "-"
+    if last is not None:
+        ago, took = max(0, now_ms - last["ended_ms"]) / 1000, last["took_ms"] / 1000
+        shown = (
+            f"{short_seconds(ago)} ago, took {short_seconds(took)}: "
+            f"{format_size(last['size_before'])} -> {format_size(last['size_after'])}, "
+            f"{last['removed_records']:,} records removed"
+            + (f", {format_size(last['throughput'])}/s" if last["throughput"] else "")
+        )
+    why = row["reason"] if row["error"] is None else row["error"]["message"]
+    if row["failure"] and row["state"] != "failed":
+        why += f"; the last try failed: {row['failure']}"
+    return {
+        **row,
+        "ratio": f"{row['dirty_ratio']:.2f}/{row['min_dirty_ratio']:.2f}",
+        "held": "; ".join(held) or "-",
+        "last": shown,
+        "state": row["state"] or "unavailable",
+        "why": why,
+    }
+
+
+COLUMNS = (
+    Column("TOPIC", "topic"),
+    Column("PARTITION", "partition", number=True),
+    Column("BROKER", "broker", number=True),
+    Column("STATE", "state"),
+    Column("RATIO", "ratio", number=True),
+    Column("CLEAN", "clean_bytes", format_size, number=True),
+    Column("DIRTY", "dirty_bytes", format_size, number=True),
+    Column("CLEANABLE", "cleanable_bytes", format_size, number=True),
+    Column("HELD BACK", "held"),
+    Column("RECLAIMED", "reclaimed_bytes", format_size, number=True),
+    Column("LAST PASS", "last"),
+    Column("WHY", "why"),
+)
+
+
+# -- run --------------------------------------------------------------------------------------------------
+
+
+@compaction.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@broker_option
+@click.option("--wait", is_flag=True, help="Return when the passes are over, and say what they did.")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def run(
+    target: Target,
+    names: tuple[str, ...],
+    numbers: str | None,
+    brokers: str | None,
+    wait: bool,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Compact now what may be compacted, whatever min.cleanable.dirty.ratio says: within each broker's bandwidth, and
+    nothing that is younger than min.compaction.lag.ms. Without TOPIC all compacted topics."""
+
+    async def work() -> tuple[list[CompactionOutcome], dict[int, FlyqError]]:
+        async with target.connect() as client:
+            wanted = await topics_asked(client, names, regex=regex, changing=True) if names else None
+            for name in wanted or ():
+                check_changeable(name)
+            if wanted is None and not dry_run:
+                confirm("Compact all compacted topics now?", yes=yes)
+            copies, silent = await _copies(client, wanted)
+            chosen = _chosen(copies, parse_numbers(numbers), parse_numbers(brokers, "--broker"))
+            done = await client.admin.run_compaction(
+                wanted,
+                partitions={one.info.partition for one in chosen},
+                brokers={one.broker_id for one in chosen},
+                wait=wait,
+                validate_only=dry_run,
+            )
+            return done, silent
+
+    results = Results()
+    outcomes, silent = run_async(work())
+    for outcome in outcomes:
+        _add(results, outcome, dry_run=dry_run)
+    for broker, error in silent.items():
+        results.add(f"broker {broker}", "failed", error, **dict.fromkeys(_FACTS))
+    if form == JSON:
+        emit_json({"results": results.rows})
+    else:
+        for row in results.rows:
+            if row["error"] is None:
+                print(f"{row['name']}: {row['result']}{_told(row)}")
+    return results.finish_quietly()
+
+
+def _add(results: Results, outcome: CompactionOutcome, *, dry_run: bool) -> None:
+    done = _pass(outcome.done)
+    if not outcome.attempt:
+        word = "nothing to do"
+    elif dry_run:
+        word = "would be compacted"
+    else:
+        word = "queued" if done is None else "compacted"
+    results.add(
+        f"{outcome.topic}-{outcome.partition} on broker {outcome.broker_id}",
+        word,
+        outcome.error,
+        reason=outcome.reason,
+        cleanable_bytes=outcome.cleanable_bytes,
+        pass_bytes=outcome.pass_bytes,
+        **{name: None if done is None else done[name] for name in _DONE},
+    )
+
+
+_DONE = ("took_ms", "size_before", "size_after", "reclaimed_bytes", "removed_records", "throughput")
+_FACTS = ("reason", "cleanable_bytes", "pass_bytes", *_DONE)
+
+
+def _told(row: dict[str, Any]) -> str:
+    if row["took_ms"] is not None:
+        return (
+            f" in {short_seconds(row['took_ms'] / 1000)} ({format_size(row['size_before'])} became "
+            f"{format_size(row['size_after'])}, {row['removed_records']:,} records removed)"
+        )
+    if row["result"] == "nothing to do":
+        return f" ({row['reason']})"
+    return f" ({format_size(row['cleanable_bytes'])} to clean, {format_size(row['pass_bytes'])} to read)"

@@ -1,0 +1,154 @@
+"""`flyq admin configs`: topic configurations, of topics and cluster-wide."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.admin.previews import show_retention
+from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
+    format_option,
+    parse_topic_configs,
+    regex_option,
+    target_options,
+    topics_argument,
+    yes_option,
+)
+from flyq.cli.common.output import Column, emit
+from flyq.cli.common.results import Results
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import FlyqError, UsageError, error_from_code
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.protocol.messages.core import ConfigValue
+
+CLUSTER = "(cluster)"
+"""What stands for the cluster where a topic's name would stand: no topic can be called that."""
+
+cluster_option = click.option("--cluster", "cluster_wide", is_flag=True, help="What all topics have that set nothing.")
+
+
+@click.group(epilog=EXIT_CODES)
+def configs() -> None:
+    """Describe and alter configurations of topics, and what they all have by default."""
+
+
+@configs.command("describe", epilog=EXIT_CODES)
+@topics_argument
+@cluster_option
+@click.option("--changed", is_flag=True, help="Only what differs from the default.")
+@regex_option
+@format_option
+@target_options
+def describe_configs(
+    target: Target, names: tuple[str, ...], cluster_wide: bool, changed: bool, regex: bool, form: str
+) -> int:
+    """Print configurations of topics, or with --cluster those of the cluster: values, where they come from, what they
+    mean."""
+    if bool(names) == cluster_wide:
+        raise UsageError("name topics, or give --cluster")
+
+    async def work() -> tuple[dict[str, dict[str, ConfigValue]], Results]:
+        results = Results()
+        async with target.connect() as client:
+            if cluster_wide:
+                return {CLUSTER: await client.admin.describe_cluster_configs()}, results
+            wanted = await topics_asked(client, names, regex=regex)
+            topics = await client.admin.describe_topics(wanted, raise_errors=False)
+        for name in wanted:
+            topic = topics[name]
+            results.add(
+                name, "described", error_from_code(topic.error, topic.message, topic.details) if topic.error else None
+            )
+        return {name: topics[name].configs for name in wanted if not topics[name].error}, results
+
+    found, results = run_async(work())
+    rows = [row for name, values in found.items() for row in _rows(name, values, changed=changed)]
+    which = (Column("TOPIC", "topic"),) if len(found) > 1 else ()
+    columns = (Column("KEY", "key"), Column("VALUE", "value"), Column("ORIGIN", "origin"), Column("MEANING", "meaning"))
+    emit(form, {"configs": rows, "errors": results.failed()}, rows, (*which, *columns))
+    return results.finish_quietly()
+
+
+def _rows(name: str, values: Mapping[str, ConfigValue], *, changed: bool) -> list[dict[str, Any]]:
+    return [
+        {"topic": name, "key": key, "value": config.value, "origin": config.origin, "meaning": meaning_of(key)}
+        for key, config in sorted(values.items())
+        if not changed or config.origin != "default"
+    ]
+
+
+def meaning_of(key: str) -> str:
+    """What a configuration key means; keys of a newer broker are not known here."""
+    known = TOPIC_CONFIG_KEYS.get(key)
+    return known.meaning if known is not None else ""
+
+
+@configs.command("alter", epilog=EXIT_CODES)
+@topics_argument
+@cluster_option
+@click.option("-c", "--config-value", "pairs", multiple=True, metavar="KEY=VALUE", help="Set a configuration.")
+@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Put a configuration back to its default.")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def alter_configs(
+    target: Target,
+    names: tuple[str, ...],
+    cluster_wide: bool,
+    pairs: tuple[str, ...],
+    removed: tuple[str, ...],
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Change configurations of topics, or with --cluster what all topics have that set nothing themselves."""
+    if bool(names) == cluster_wide:
+        raise UsageError("name topics, or give --cluster")
+    if not pairs and not removed:
+        raise UsageError("nothing is to be changed; give -c KEY=VALUE or --remove KEY")
+    values = parse_topic_configs(pairs)
+    show_retention(values)
+    timeout_ms = target.settings.timeout_ms
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            errors: dict[str, FlyqError | None] = {}
+            if cluster_wide:
+                if not dry_run:
+                    confirm("Change the configuration of every topic that does not set these itself?", yes=yes)
+                errors[CLUSTER] = await _alter_cluster(client, values, removed, timeout_ms, dry_run=dry_run)
+            else:
+                spec = {"set": values, "remove": list(removed)}
+                changes = dict.fromkeys(await topics_asked(client, names, regex=regex, changing=True), spec)
+                outcomes = await client.admin.alter_topics(
+                    changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
+                )
+                errors |= {name: outcome.error for name, outcome in outcomes.items()}
+        for name, error in errors.items():
+            results.add(name, "would be changed" if dry_run else "changed", error)
+        return results
+
+    return run_async(work()).finish(form)
+
+
+async def _alter_cluster(
+    client: Client, values: Mapping[str, str], removed: Sequence[str], timeout_ms: int, *, dry_run: bool
+) -> FlyqError | None:
+    try:
+        await client.admin.alter_cluster_configs(values, removed, timeout_ms=timeout_ms, validate_only=dry_run)
+    except FlyqError as error:
+        return error
+    return None

@@ -1,0 +1,167 @@
+"""Committed offsets in a file, to keep or to move them.
+
+    CSV    group,topic,partition,offset,metadata      with this first line; `group` and `metadata` may be left out
+           topic,partition,offset                     without a header, as Kafka exports one group
+    JSON   {"format": 1, "groups": [{"group", "offsets": [{"topic", "partition", "offset", "metadata"}]}]}
+
+One group of the JSON's list is a document, too. Ids and metadata are written as `group_names` says.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Iterable
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from flyq.cli.common.csv_table import read_table, safe_cell, whole_number
+from flyq.cli.common.group_names import group_bytes, id_bytes, id_text
+from flyq.model.errors import UsageError
+from flyq.model.limits import MAX_OFFSET_METADATA, MIB
+from flyq.model.text import decode_text
+
+FORMAT = 1
+FIELDS = ("group", "topic", "partition", "offset", "metadata")
+MAX_FILE_BYTES = 64 * MIB
+_NEEDED = ("topic", "partition", "offset")
+
+
+class FileOffset(NamedTuple):
+    """An offset of a file; `group` None = the file does not say whose."""
+
+    group: bytes | None
+    topic: str
+    partition: int
+    offset: int
+    metadata: bytes = b""
+
+
+def csv_text(offsets: Iterable[FileOffset]) -> str:
+    """The CSV of these offsets."""
+    out = io.StringIO()
+    writer = csv.writer(out, lineterminator="\n")
+    writer.writerow(FIELDS)
+    for at in offsets:
+        cells = (id_text(at.group or b""), id_text(at.topic.encode()), at.partition, at.offset, id_text(at.metadata))
+        writer.writerow([safe_cell(str(cell)) for cell in cells])
+    return out.getvalue()
+
+
+def json_document(offsets: Iterable[FileOffset]) -> dict[str, Any]:
+    """The JSON of these offsets, their groups in the order in which they come."""
+    groups: dict[bytes, list[dict[str, Any]]] = {}
+    for at in offsets:
+        groups.setdefault(at.group or b"", []).append(
+            {"topic": at.topic, "partition": at.partition, "offset": at.offset, "metadata": id_text(at.metadata)}
+        )
+    return {
+        "format": FORMAT,
+        "groups": [{"group": id_text(group), "offsets": offsets} for group, offsets in groups.items()],
+    }
+
+
+# -- reading ----------------------------------------------------------------------------------------------
+
+
+class _Entry(msgspec.Struct):
+    topic: str
+    partition: Annotated[int, Meta(ge=0, le=2**31 - 1)]
+    offset: Annotated[int, Meta(ge=0, le=2**62)]
+    metadata: str = ""
+
+
+class _Group(msgspec.Struct):
+    group: str | None = None
+    offsets: list[_Entry] = []
+
+
+class _Document(msgspec.Struct):
+    format: int
+    groups: list[_Group] | None = None
+    group: str | None = None
+    offsets: list[_Entry] | None = None
+
+
+def parse_offsets(data: bytes) -> list[FileOffset]:
+    """The offsets of a file of either form. Raises `UsageError` naming the place that is wrong."""
+    text = decode_text(data, "the CSV or JSON file")
+    if text.lstrip().startswith(("{", "[")):
+        found = _from_json(text)
+    else:
+        found = [_row(row, line) for line, row in read_table(text, FIELDS, _NEEDED)]
+    seen: set[tuple[bytes | None, str, int]] = set()
+    for at in found:
+        if (key := (at.group, at.topic, at.partition)) in seen:
+            whose = "" if at.group is None else f" of group {id_text(at.group)}"
+            raise UsageError(f"the file names {at.topic}-{at.partition}{whose} twice")
+        seen.add(key)
+    return found
+
+
+def _from_json(text: str) -> list[FileOffset]:
+    try:
+        document = msgspec.json.decode(text, type=_Document)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise UsageError(f"the file holds no offsets in JSON: {error}") from None
+    if document.format != FORMAT:
+        raise UsageError(f"the file has format {document.format}; this FlyQ reads {FORMAT}")
+    groups = document.groups
+    if groups is None:
+        if document.offsets is None:
+            raise UsageError("the file holds no offsets in JSON: it has neither groups nor offsets")
+        groups = [_Group(document.group, document.offsets)]
+    return [_checked(group.group, entry) for group in groups for entry in group.offsets]
+
+
+def _row(row: dict[str, str], line: int) -> FileOffset:
+    # Topic names have no spaces, so a padded topic shows that the whole row is padded.
+    if row["topic"] != row["topic"].strip():
+        row = {name: cell.strip() for name, cell in row.items()}
+    group = row.get("group", "")
+    if tuple(row) != FIELDS:  # older exports did not escape the spaces of an ID
+        group = group.strip()
+    try:
+        fields = {
+            "topic": id_bytes(row["topic"]).decode(errors="replace"),
+            "partition": whole_number(row["partition"], "partition"),
+            "offset": whole_number(row["offset"], "offset"),
+            "metadata": row.get("metadata", ""),
+        }
+        return _checked(group or None, msgspec.convert(fields, _Entry))
+    except (UsageError, msgspec.ValidationError) as error:
+        raise UsageError(
+            f"line {line} of the file: {error.message if isinstance(error, UsageError) else error}"
+        ) from None
+
+
+def _checked(group: str | None, entry: _Entry) -> FileOffset:
+    if not entry.topic:
+        raise UsageError("the topic is empty")
+    metadata = id_bytes(entry.metadata)
+    if len(metadata) > MAX_OFFSET_METADATA:
+        raise UsageError(f"the metadata of {entry.topic}-{entry.partition} has more than {MAX_OFFSET_METADATA} bytes")
+    name = None if group is None else group_bytes(group)
+    return FileOffset(name, entry.topic, entry.partition, entry.offset, metadata)
+
+
+def read_file(path: str) -> bytes:
+    """A file as a whole, `-` is standard input. Raises `UsageError`."""
+    from flyq.cli.common.input import open_input
+
+    source = open_input(path)
+    pieces, size = [], 0
+    try:
+        while piece := source.read(MIB):
+            size += len(piece)
+            if size > MAX_FILE_BYTES:
+                raise UsageError(f"{path} has more than {MAX_FILE_BYTES // MIB} MiB, which no file of offsets has")
+            pieces.append(piece)
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {error.strerror}") from None
+    finally:
+        if path != "-":
+            source.close()
+    return b"".join(pieces)

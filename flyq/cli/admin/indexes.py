@@ -1,0 +1,270 @@
+"""`flyq admin indexes`: what is indexed, how densely, what is not and why; checks and rebuilding."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.admin.index_rows import GAP_COLUMNS, OFFSETS_AND_TIMES, in_order, index_row, print_indexes
+from flyq.cli.admin.partitions import partition_states
+from flyq.cli.common.exit_codes import OK, UNHEALTHY
+from flyq.cli.common.lazy import LazyGroup
+from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
+    format_option,
+    numbers_option,
+    parse_numbers,
+    regex_option,
+    target_options,
+    topics_argument,
+    yes_option,
+)
+from flyq.cli.common.output import JSON, emit, emit_table, note, whole
+from flyq.cli.common.results import Results
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import UnknownIndex
+
+if TYPE_CHECKING:
+    from flyq.client.admin.indexes import BrokerIndex, IndexCheck, IndexRebuild
+    from flyq.client.api import Client
+    from flyq.protocol.messages.cluster import PartitionDescription
+
+_LOOK_SECONDS = 0.5
+
+COMMANDS = {
+    "list": ("flyq.cli.admin.indexes:list_", "Density and staleness of indexes."),
+    "describe": ("flyq.cli.admin.indexes:describe", "The same, with what is not indexed and why."),
+    "verify": ("flyq.cli.admin.indexes:verify", "Compare indexes with their logs."),
+    "rebuild": ("flyq.cli.admin.indexes:rebuild", "Build indexes anew."),
+}
+
+
+kinds_option = click.option(
+    "-i",
+    "--index",
+    "kinds",
+    multiple=True,
+    metavar="INDEX",
+    help="Only this index: offset,time or a field of index.secondary. May be repeated.",
+)
+
+
+@click.group(cls=LazyGroup, commands_at=COMMANDS, epilog=EXIT_CODES)
+def indexes() -> None:
+    """What is indexed and what is not yet; checks; rebuilding."""
+
+
+# -- list, describe ---------------------------------------------------------------------------------------
+
+
+@click.command("list", epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@kinds_option
+@click.option("--stale", is_flag=True, help="Only those that are not all as the configuration asks.")
+@regex_option
+@format_option
+@target_options
+def list_(
+    target: Target,
+    names: tuple[str, ...],
+    numbers: str | None,
+    kinds: tuple[str, ...],
+    stale: bool,
+    regex: bool,
+    form: str,
+) -> None:
+    """Print the indexes of every replica: entries, density, and what is not yet indexed.
+
+    Secondary indexes have a table of their own. VALUES are what was found in records; UNREADABLE are records that are
+    no JSON or CBOR, say.
+    """
+    found = run_async(_found(target, names, parse_numbers(numbers), kinds, regex=regex))
+    rows = [row for row in map(index_row, found) if not stale or row["gap_count"] or row["error"]]
+    if form == JSON:
+        emit(form, {"indexes": [{**row, "gaps": None} for row in rows]}, (), ())
+    else:
+        print_indexes(rows)
+
+
+@click.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@kinds_option
+@regex_option
+@format_option
+@target_options
+def describe(
+    target: Target, names: tuple[str, ...], numbers: str | None, kinds: tuple[str, ...], regex: bool, form: str
+) -> None:
+    """Print the indexes of every replica, and each range of offsets that lacks one, with the reason."""
+    rows = [index_row(index) for index in run_async(_found(target, names, parse_numbers(numbers), kinds, regex=regex))]
+    if form == JSON:
+        emit(form, {"indexes": rows}, (), ())
+        return
+    print_indexes(rows)
+    gaps = [{**row, **gap} for row in rows for gap in row["gaps"]]
+    if gaps:
+        print()
+        emit_table(gaps, GAP_COLUMNS)
+    left = sum(row["gap_count"] for row in rows) - len(gaps)
+    if left > 0:
+        note(f"{left} more gaps are not shown")
+
+
+async def _found(
+    target: Target, names: Sequence[str], numbers: list[int] | None, kinds: Sequence[str], *, regex: bool
+) -> list[BrokerIndex]:
+    async with target.connect() as client:
+        states = await partition_states(client, names, numbers, regex=regex)
+        return _chosen(await client.admin.describe_indexes(states), kinds)
+
+
+def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIndex]:
+    """Those of `kinds` (none = all), in order. Raises `UnknownIndex`."""
+    there = in_order(found)
+    chosen = [each for each in there if not kinds or each.index.kind in kinds or each.index.error]
+    if unknown := set(kinds) - {each.index.kind for each in there}:
+        names = ", ".join(sorted({each.index.kind for each in there}))
+        raise UnknownIndex(f"there is no index {', '.join(sorted(unknown))}; there are {names or 'none'}")
+    return chosen
+
+
+# -- verify -----------------------------------------------------------------------------------------------
+
+
+@click.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@kinds_option
+@regex_option
+@format_option
+@target_options
+def verify(
+    target: Target, names: tuple[str, ...], numbers: str | None, kinds: tuple[str, ...], regex: bool, form: str
+) -> int:
+    """Compare the indexes of every replica with its log. Reads all of it. Exit code 10 when something is wrong.
+
+    What is wrong is built anew by itself, in the background; flyq admin indexes list shows when that is done. Until
+    then reads are right, but slower, and look-ups by time may miss records. A wrong secondary index is not used.
+    """
+
+    async def work() -> list[IndexCheck]:
+        async with target.connect() as client:
+            states = await partition_states(client, names, parse_numbers(numbers), regex=regex)
+            if kinds:
+                _chosen(await client.admin.describe_indexes(states), kinds)
+            return await client.admin.verify_indexes(states, kinds)
+
+    checks = run_async(work())
+    rows = [
+        {"topic": check.topic, "partition": check.partition, "broker": check.broker_id, "kind": check.kind, **fault}
+        for check in checks
+        for fault in _faults(check)
+    ]
+    document = {"checked": len(checks), "healthy": not rows, "faults": rows}
+    if form == JSON or rows:
+        emit(form, document, rows, GAP_COLUMNS)
+    else:
+        print(f"{len(checks)} indexes checked: every one is right")
+    return UNHEALTHY if rows else OK
+
+
+def _faults(check: IndexCheck) -> list[dict[str, Any]]:
+    rows = [whole(fault) for fault in check.faults]
+    if check.error is not None:
+        reason = f"not checked to the end: {check.error.message}"
+        rows.append({"from_offset": None, "to_offset": None, "size": None, "reason": reason})
+    return rows
+
+
+# -- rebuild ----------------------------------------------------------------------------------------------
+
+
+@click.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@kinds_option
+@click.option("--wait", is_flag=True, help="Come back when all is built.")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def rebuild(
+    target: Target,
+    names: tuple[str, ...],
+    numbers: str | None,
+    kinds: tuple[str, ...],
+    wait: bool,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Build the indexes of all sealed segments anew, on every replica, in the background; reads go on meanwhile.
+
+    And secondary indexes; until one is built, look-ups read the log. It is seldom needed: a missing or damaged file is
+    built anew when the broker starts, when a read has to open it, or when flyq admin indexes verify finds it.
+    """
+
+    async def work() -> list[IndexRebuild]:
+        async with target.connect() as client:
+            states = await partition_states(client, names, parse_numbers(numbers), regex=regex, changing=True)
+            found = _chosen(await client.admin.describe_indexes(states), kinds)
+            if dry_run:
+                return _would_rebuild(found)
+            replicas = sum(len(state.replicas) for state in states)
+            confirm(f"Build the indexes of {replicas} replicas anew?", yes=yes)
+            rebuilt = await client.admin.rebuild_indexes(states, kinds)
+            if wait:
+                await _built(client, states)
+            return rebuilt
+
+    results = Results()
+    word = "would be rebuilt" if dry_run else "rebuilt" if wait else "being rebuilt"
+    for done in run_async(work()):
+        results.add(
+            f"{done.topic}-{done.partition}@{done.broker_id}",
+            word,
+            done.error,
+            segments=done.segments,
+            secondary=done.secondary,
+        )
+    return results.finish(form)
+
+
+def _would_rebuild(found: Iterable[BrokerIndex]) -> list[IndexRebuild]:
+    """One for each replica."""
+    from flyq.client.admin.indexes import IndexRebuild
+
+    by_replica: dict[tuple[int, str, int], list[str]] = {}
+    segments = {}
+    for each in found:
+        index = each.index
+        if not index.error:
+            by_replica.setdefault((each.broker_id, index.topic, index.partition), []).append(index.kind)
+            segments[each.broker_id, index.topic, index.partition] = max(index.segments - 1, 0)
+    return [
+        IndexRebuild(
+            *replica,
+            segments[replica] if OFFSETS_AND_TIMES in kinds else 0,
+            secondary=sum(kind != OFFSETS_AND_TIMES for kind in kinds),
+        )
+        for replica, kinds in by_replica.items()
+    ]
+
+
+async def _built(client: Client, states: Sequence[PartitionDescription]) -> None:
+    """Return when nothing is left to build, as far as brokers answer."""
+    pause = _LOOK_SECONDS / 16  # little is built in no time
+    while True:
+        if not any(found.index.rebuilding for found in await client.admin.describe_indexes(states)):
+            return
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _LOOK_SECONDS)

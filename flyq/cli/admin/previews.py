@@ -1,0 +1,77 @@
+"""What a destructive command is about to do, printed on standard error even with `--yes` or `--dry-run`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from flyq.cli.common.durations import short_seconds
+from flyq.cli.common.output import note
+from flyq.host.clock import SystemClock
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.model.times import format_time_ms
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+_COUNT_TIMEOUT_SECONDS = 3
+_CONCURRENT_TOPICS = 32
+
+
+def describe_time(at_ms: int) -> str:
+    """A time with its distance from now, which exposes a wrong unit or time zone."""
+    seconds = (SystemClock().wall_ms() - at_ms) / 1000
+    return f"{format_time_ms(at_ms)} ({short_seconds(abs(seconds))} {'ago' if seconds >= 0 else 'in the future'})"
+
+
+async def offset_ranges(
+    client: Client, topic: str, partitions: Iterable[TopicPartition] | None = None
+) -> dict[TopicPartition, range]:
+    """The readable offsets of a topic's partitions, by default of all. Raises `FlyqError`."""
+    if partitions is None:
+        description = (await client.admin.describe_topics([topic]))[topic]
+        partitions = [TopicPartition(topic, part.partition) for part in description.partitions]
+    low = await client.admin.list_offsets(dict.fromkeys(partitions, "earliest"))
+    high = await client.admin.list_offsets(dict.fromkeys(low, "latest"))
+    return {tp: range(low[tp].offset, high[tp].offset) for tp in low}
+
+
+async def preview_deletion(client: Client, topic: str, before: Mapping[TopicPartition, int] | None = None) -> None:
+    """Count and print the records to delete. A topic that is offline or not readable can still be deleted."""
+    try:
+        async with asyncio.timeout(_COUNT_TIMEOUT_SECONDS):
+            ranges = await offset_ranges(client, topic, before)
+    except (FlyqError, TimeoutError) as error:
+        note(f"{topic}: cannot count the records to delete: {str(error) or 'a partition leader did not respond'}")
+    else:
+        show_deletion(topic, ranges, before)
+
+
+async def preview_topic_deletions(client: Client, topics: Sequence[str]) -> None:
+    """Preview topics concurrently, so that the timeouts of offline topics do not add up."""
+    for at in range(0, len(topics), _CONCURRENT_TOPICS):
+        await asyncio.gather(*(preview_deletion(client, topic) for topic in topics[at : at + _CONCURRENT_TOPICS]))
+
+
+def show_deletion(
+    topic: str, ranges: Mapping[TopicPartition, range], before: Mapping[TopicPartition, int] | None = None
+) -> None:
+    """Print how many offsets of `ranges` precede `before`; all of them by default."""
+    count = total = sum(map(len, ranges.values()))
+    if before is not None:
+        count = 0
+        for tp, offsets in ranges.items():
+            if before[tp] > offsets.stop:
+                note(f"flyq: warning: {tp}: offset {before[tp]} is past the end ({offsets.stop}) and will be refused")
+            else:
+                count += max(0, before[tp] - offsets.start)
+    note(f"{topic}: {count:,} of {total:,} records to delete in {len(ranges)} partition(s)")
+
+
+def show_retention(configs: Mapping[str, str]) -> None:
+    """Print the date that a new, normalized `retention.ms` resolves to."""
+    text, now_ms = configs.get("retention.ms", ""), SystemClock().wall_ms()
+    if text.isdecimal() and len(text) < 20 and int(text) < now_ms:
+        note(f"retention.ms={text}: retention can delete records older than {describe_time(now_ms - int(text))}")

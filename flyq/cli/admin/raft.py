@@ -1,0 +1,113 @@
+"""`flyq admin raft`: consensus on the metadata, node by node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
+from flyq.cli.common.output import Column, emit
+from flyq.cli.common.results import Results, error_document
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import FlyqError, NotAvailable
+
+if TYPE_CHECKING:
+    from flyq.protocol.messages.cluster import DescribeRaftResponse
+
+
+@click.group(epilog=EXIT_CODES)
+def raft() -> None:
+    """Consensus on the metadata: who leads, how far each node is."""
+
+
+@raft.command("status", epilog=EXIT_CODES)
+@format_option
+@target_options
+def status(target: Target, form: str) -> None:
+    """Print each node of Raft as it sees itself. A node that does not answer has an error in its row."""
+
+    async def work() -> dict[int, DescribeRaftResponse | FlyqError]:
+        async with target.connect() as client:
+            return await client.admin.describe_raft()
+
+    rows = node_rows(run_async(work()))
+    columns = (
+        Column("NODE", "node", number=True),
+        Column("ROLE", "role"),
+        Column("LEADER", "leader", number=True),
+        Column("TERM", "term", number=True),
+        Column("COMMIT", "commit", number=True),
+        Column("APPLIED", "applied", number=True),
+        Column("LAST", "last", number=True),
+        Column("BEHIND", "behind", number=True),
+        Column("SNAPSHOT", "base", number=True),
+        Column("VOTES", "votes", lambda on: "yes" if on else "no"),
+        Column("ERROR", "error", lambda error: str(error["message"])),
+    )
+    emit(form, {"nodes": rows}, rows, columns)
+
+
+def node_rows(found: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[str, Any]]:
+    """One for each voter, those too that never registered. `behind`: entries that the leader has and it has not, as the
+    leader knows."""
+    answers = {node: answer for node, answer in found.items() if not isinstance(answer, FlyqError)}
+    leading = [answer for answer in answers.values() if answer.role == "leader"]
+    leader = max(leading, key=lambda answer: answer.term, default=None)
+    matched = {voter.node_id: voter.matched for voter in leader.voters} if leader is not None else {}
+    voters = {voter.node_id for answer in answers.values() for voter in answer.voters}
+    rows = []
+    for node in sorted(voters | set(found)):
+        answer = answers.get(node)
+        error = found.get(node)
+        has = matched.get(node, -1)
+        rows.append(
+            {
+                "node": node,
+                "role": answer.role if answer else None,
+                "leader": answer.leader if answer else None,
+                "term": answer.term if answer else None,
+                "commit": answer.commit if answer else None,
+                "applied": answer.applied if answer else None,
+                "last": answer.last if answer else None,
+                "base": answer.base if answer else None,
+                "behind": leader.last - has if leader is not None and has >= 0 else None,
+                "votes": answer.full if answer else None,
+                "lease": answer.has_lease if answer else None,
+                "pending_proposals": answer.pending_proposals if answer else None,
+                "writer_stalled": answer.writer_stalled if answer else None,
+                "error": error_document(error) if isinstance(error, FlyqError) else _never(node, found),
+            }
+        )
+    return rows
+
+
+def _never(node: int, found: dict[int, DescribeRaftResponse | FlyqError]) -> dict[str, Any] | None:
+    return None if node in found else error_document(NotAvailable("it has a vote and never registered as a broker"))
+
+
+@raft.command("transfer", epilog=EXIT_CODES)
+@click.argument("node", type=click.IntRange(0), required=False)
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def transfer(target: Target, node: int | None, dry_run: bool, yes: bool, form: str) -> int:
+    """Let NODE lead Raft, or the one that has most. Nothing is lost; changes of metadata wait for the election."""
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            if not dry_run:
+                confirm("Move the leadership of Raft?", yes=yes)
+            timeout_ms = min(10_000, target.settings.timeout_ms)
+            done = await client.admin.transfer_raft(node, timeout_ms=timeout_ms, validate_only=dry_run)
+        error = None
+        if node is not None and done.leader != node:
+            error = NotAvailable(f"broker {done.leader} leads Raft now, not {node}; look at flyq admin raft status")
+        word = "unchanged" if done.before == done.leader else "would move" if dry_run else "moved"
+        results.add("raft", word, error, before=done.before, leader=done.leader)
+        return results
+
+    return run_async(work()).finish(form)

@@ -1,0 +1,169 @@
+"""`flyq admin segments`: the files of a partition's log."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.admin.partitions import partition_states
+from flyq.cli.common.durations import short_seconds
+from flyq.cli.common.exit_codes import OK, exit_code_of_many
+from flyq.cli.common.options import format_option, numbers_option, parse_numbers, target_options
+from flyq.cli.common.output import Column, emit, note
+from flyq.cli.common.results import error_document
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.root import EXIT_CODES
+from flyq.host.clock import SystemClock
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader, UnknownBroker, error_from_code
+from flyq.model.times import format_time_ms
+from flyq.model.units import format_size
+
+if TYPE_CHECKING:
+    from flyq.client.admin.admin import BrokerLog
+    from flyq.protocol.messages.cluster import PartitionDescription
+    from flyq.protocol.messages.core import LogInfo, SegmentInfo
+
+
+@click.group(epilog=EXIT_CODES)
+def segments() -> None:
+    """The files of a partition's log."""
+
+
+@segments.command(epilog=EXIT_CODES)
+@click.argument("topic")
+@numbers_option
+@click.option("--broker", type=int, metavar="ID", help="The copies of this broker, whether it leads or not.")
+@click.option("--all-replicas", is_flag=True, help="Every copy, not only the leader's.")
+@format_option
+@target_options
+def describe(target: Target, topic: str, numbers: str | None, broker: int | None, all_replicas: bool, form: str) -> int:
+    """Print all segments of a topic's partitions, as their leaders have them: offsets, bytes, records, times, whether
+    compaction has been there, the index and whether it is stale, what is open or mapped."""
+
+    async def work() -> tuple[list[PartitionDescription], list[BrokerLog]]:
+        async with target.connect() as client:
+            states = await partition_states(client, [topic], parse_numbers(numbers))
+            return states, await client.admin.describe_logs([topic], details=True, raise_errors=False)
+
+    states, logs = run_async(work())
+    copies = {(found.log.partition, found.broker_id): found.log for found in logs}
+    rows: list[dict[str, Any]] = []
+    failed: list[tuple[dict[str, Any], FlyqError]] = []
+    shown = 0
+    for partition, holder, log in chosen(states, copies, broker, all_replicas=all_replicas):
+        if isinstance(log, FlyqError):
+            failed.append(({"topic": topic, "partition": partition, "broker": holder}, log))
+        else:
+            shown += 1
+            rows += [_row(topic, partition, holder, log, segment) for segment in log.segments]
+    errors = [{**where, "error": error_document(error)} for where, error in failed]
+    now_ms = SystemClock().wall_ms()
+    emit(form, {"segments": rows, "errors": errors}, [_cells(row, now_ms) for row in rows], COLUMNS)
+    for where, error in failed:
+        at = f" on broker {where['broker']}" if where["broker"] is not None else ""
+        note(f"flyq: error: {topic}-{where['partition']}{at}: {error.message}")
+    return exit_code_of_many([*(error for _, error in failed), *[None] * shown]) if failed else OK
+
+
+def chosen(
+    states: Sequence[PartitionDescription],
+    copies: Mapping[tuple[int, int], LogInfo],
+    broker: int | None,
+    *,
+    all_replicas: bool,
+) -> list[tuple[int, int | None, LogInfo | FlyqError]]:
+    """(partition, broker, its log or why that is not known) of the leader's copy, or of those that are asked for.
+    Raises `UnknownBroker` when `broker` has none."""
+    found: list[tuple[int, int | None, LogInfo | FlyqError]] = []
+    for state in states:
+        holders: list[int] = state.replicas if all_replicas or broker is not None else []
+        if broker is not None:
+            holders = [holder for holder in holders if holder == broker]
+        elif not all_replicas:
+            if state.leader is None:
+                why = state.problems[0].reason if state.problems else "nobody leads it"
+                error = NotLeader(f"it has no leader ({why}); --all-replicas shows the copies that there are")
+                found.append((state.partition, None, error))
+                continue
+            holders = [state.leader]
+        found += [(state.partition, holder, _copy(copies, state.partition, holder)) for holder in holders]
+    if not found:
+        known = ", ".join(map(str, sorted({holder for state in states for holder in state.replicas})))
+        raise UnknownBroker(f"broker {broker} has no copy; {known} have")
+    return found
+
+
+def _copy(copies: Mapping[tuple[int, int], LogInfo], partition: int, holder: int) -> LogInfo | FlyqError:
+    log = copies.get((partition, holder))
+    if log is None:
+        return BrokerUnreachable(f"broker {holder} does not answer")
+    return error_from_code(log.error, log.message, log.details) if log.error else log
+
+
+def compacted(log: LogInfo, segment: SegmentInfo) -> int:
+    """The offset up to which compaction has seen the segment: at most its next offset, at least its base offset."""
+    return min(max(log.compacted_to, segment.base_offset), segment.next_offset)
+
+
+def _known(value: int) -> int | None:
+    return value if value >= 0 else None
+
+
+def _row(topic: str, partition: int, holder: int | None, log: LogInfo, segment: SegmentInfo) -> dict[str, Any]:
+    return {
+        "topic": topic,
+        "partition": partition,
+        "broker": holder,
+        "base_offset": segment.base_offset,
+        "next_offset": segment.next_offset,
+        "size": segment.size,
+        "records": _known(segment.records),
+        "first_timestamp": _known(segment.first_timestamp),
+        "max_timestamp": _known(segment.max_timestamp),
+        "created_ms": _known(segment.created_ms),
+        "modified_ms": _known(segment.modified_ms),
+        "state": "sealed" if segment.sealed else "active",
+        "compacted_to": compacted(log, segment),
+        "index_strategy": segment.index_strategy,
+        "index_entries": segment.index_entries,
+        "index_bytes": segment.index_bytes,
+        "stale": segment.stale,
+        "open": segment.is_open,
+        "mapped": segment.is_mapped,
+    }
+
+
+def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
+    to, base, following = row["compacted_to"], row["base_offset"], row["next_offset"]
+    clean = "-" if to <= base else "all" if to >= following else f"below {to}"
+    return {
+        **row,
+        **{name: _age(row[name], now_ms) for name in ("created_ms", "modified_ms")},
+        "compacted": clean,
+        "files": ", ".join(word for word in ("stale", "open", "mapped") if row[word]) or "-",
+    }
+
+
+def _age(at_ms: int | None, now_ms: int) -> str | None:
+    return None if at_ms is None else short_seconds(max(0, now_ms - at_ms) / 1000) + " ago"
+
+
+COLUMNS = (
+    Column("PARTITION", "partition", number=True),
+    Column("BROKER", "broker", number=True),
+    Column("FIRST", "base_offset", number=True),
+    Column("NEXT", "next_offset", number=True),
+    Column("SIZE", "size", format_size, number=True),
+    Column("RECORDS", "records", number=True),
+    Column("FIRST TIME", "first_timestamp", format_time_ms),
+    Column("LAST TIME", "max_timestamp", format_time_ms),
+    Column("CREATED", "created_ms", number=True),
+    Column("MODIFIED", "modified_ms", number=True),
+    Column("STATE", "state"),
+    Column("COMPACTED", "compacted"),
+    Column("INDEX", "index_strategy"),
+    Column("ENTRIES", "index_entries", number=True),
+    Column("FILES", "files"),
+)

@@ -1,0 +1,165 @@
+"""`flyq admin tokens`: random secrets for programs that speak HTTP, each of a user."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from flyq.cli.admin.acl_options import OPERATIONS
+from flyq.cli.admin.users import one_change
+from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.root import EXIT_CODES
+from flyq.host.clock import SystemClock
+from flyq.model.errors import UsageError
+from flyq.model.security import Operation
+from flyq.model.times import format_time_ms
+from flyq.model.units import parse_duration_ms
+
+NEVER = "never"
+_LEAST_MS = 1_000
+
+scope_option = click.option(
+    "-s",
+    "--scope",
+    "scopes",
+    multiple=True,
+    type=click.Choice(OPERATIONS),
+    metavar="OPERATION",
+    help="Good for this operation only, such as read or describe; may be given again. [default: all that the user may]",
+)
+note_option = click.option("--note", "text", metavar="TEXT", help="What it is for.")
+
+
+@click.group(epilog=EXIT_CODES)
+def tokens() -> None:
+    """API tokens: for REST, metrics and the dashboard, in place of a password."""
+
+
+@tokens.command("list", epilog=EXIT_CODES)
+@format_option
+@target_options
+def list_tokens(target: Target, form: str) -> int:
+    """Print all tokens, without their secrets: these nobody has but who made them."""
+
+    async def work() -> list[dict[str, Any]]:
+        async with target.connect() as client:
+            found = await client.admin.describe_tokens()
+        return [
+            {
+                "token_id": token.token_id,
+                "user": token.user,
+                "scopes": [str(scope) for scope in token.scopes],
+                "expires_ms": token.expires_ms or None,
+                "created_ms": token.created_ms,
+                "note": token.note,
+            }
+            for token in found.values()
+        ]
+
+    rows = run_async(work())
+    columns = (
+        Column("TOKEN ID", "token_id"),
+        Column("USER", "user"),
+        Column("SCOPES", "scopes", lambda scopes: ",".join(scopes) or "all"),
+        Column("EXPIRES", "expires_ms", format_time_ms),
+        Column("NOTE", "note"),
+    )
+    emit(form, {"tokens": rows}, rows, columns)
+    return 0
+
+
+@tokens.command("create", epilog=EXIT_CODES)
+@click.argument("user", metavar="USER")
+@click.option("--expires", default="90d", show_default=True, metavar="DURATION", help="For how long; `never`.")
+@scope_option
+@note_option
+@dry_run_option
+@format_option
+@target_options
+def create_token(
+    target: Target, user: str, expires: str, scopes: tuple[str, ...], text: str | None, dry_run: bool, form: str
+) -> int:
+    """Make a token of a user and print it. It cannot be shown again."""
+    expires_ms = _expires_ms(expires)
+
+    async def work() -> str:
+        async with target.connect() as client:
+            return await client.admin.create_token(
+                user,
+                expires_ms=expires_ms,
+                scopes=[Operation(scope) for scope in scopes],
+                note=text or "",
+                validate_only=dry_run,
+            )
+
+    token = run_async(work())
+    if form == JSON:
+        emit_json({"token": None if dry_run else token, "user": user, "expires_ms": expires_ms or None})
+    elif dry_run:
+        print(f"{user}: a token would be created")
+    else:
+        print(token)
+        note("This is the only time that it is shown: keep it where only its user can read it.")
+    return 0
+
+
+@tokens.command("alter", epilog=EXIT_CODES)
+@click.argument("token_id", metavar="TOKEN_ID")
+@click.option("--expires", metavar="DURATION", help="For how long from now; `never`.")
+@scope_option
+@note_option
+@dry_run_option
+@format_option
+@target_options
+def alter_token(
+    target: Target,
+    token_id: str,
+    expires: str | None,
+    scopes: tuple[str, ...],
+    text: str | None,
+    dry_run: bool,
+    form: str,
+) -> int:
+    """Change what a token is good for, and until when."""
+    expires_ms = None if expires is None else _expires_ms(expires)
+    wanted = [Operation(scope) for scope in scopes] or None
+    return one_change(
+        target,
+        token_id,
+        "changed",
+        lambda client: client.admin.alter_token(
+            token_id, expires_ms=expires_ms, scopes=wanted, note=text, validate_only=dry_run
+        ),
+        dry_run=dry_run,
+    ).finish(form)
+
+
+@tokens.command("delete", epilog=EXIT_CODES)
+@click.argument("token_id", metavar="TOKEN_ID")
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def delete_token(target: Target, token_id: str, dry_run: bool, yes: bool, form: str) -> int:
+    """Delete a token: it is not good for anything any more."""
+    confirm(f"Delete token {token_id}?", yes=yes or dry_run)
+    return one_change(
+        target,
+        token_id,
+        "deleted",
+        lambda client: client.admin.delete_token(token_id, validate_only=dry_run),
+        dry_run=dry_run,
+    ).finish(form)
+
+
+def _expires_ms(text: str) -> int:
+    """Time since 1970; 0 = never. A bare number is milliseconds: whoever meant days must not get a dead token."""
+    if text == NEVER:
+        return 0
+    duration_ms = parse_duration_ms(text, months_plausible=True)
+    if duration_ms < _LEAST_MS:
+        raise UsageError(f"a token that expires after {duration_ms} ms is good for nothing; write for example 30d")
+    return SystemClock().wall_ms() + duration_ms

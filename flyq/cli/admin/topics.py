@@ -1,0 +1,327 @@
+"""`flyq admin topics`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention
+from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
+    format_option,
+    matching,
+    parse_topic_configs,
+    regex_option,
+    target_options,
+    yes_option,
+)
+from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, number_list
+from flyq.cli.common.results import Results
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import FlyqError, InternalTopic, TopicExists, UnknownTopic, UsageError, error_from_code
+from flyq.model.ids import TopicPartition
+from flyq.model.names import is_internal
+
+if TYPE_CHECKING:
+    from flyq.client.admin.admin import TopicOutcome
+    from flyq.client.api import Client
+    from flyq.protocol.messages.core import TopicDescription, TopicInfo
+
+names_argument = click.argument("names", nargs=-1, required=True, metavar="TOPIC...")
+config_option = click.option(
+    "-c", "--config-value", "configs", multiple=True, metavar="KEY=VALUE", help="Configuration."
+)
+
+
+@click.group(epilog=EXIT_CODES)
+def topics() -> None:
+    """List, describe, create, alter, delete, purge topics."""
+
+
+@topics.command("list", epilog=EXIT_CODES)
+@click.argument("names", nargs=-1, metavar="[TOPIC]...")
+@regex_option
+@format_option
+@target_options
+def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+    """Print topics with their numbers of partitions and replicas."""
+    found = {topic.name: topic for topic in run_async(_all_topics(target))}
+    wanted = matching(names, found, regex=regex) if names else list(found)
+    results = Results()
+    for name in wanted:
+        results.add(name, "listed", None if name in found else UnknownTopic(f"there is no topic {name!r}"))
+    rows = [_topic_row(topic) for name, topic in found.items() if name in set(wanted)]
+    columns = (
+        Column("TOPIC", "name"),
+        Column("PARTITIONS", "partitions", number=True),
+        Column("REPLICAS", "replication_factor", number=True),
+        Column("LEADERLESS", "leaderless", number=True),
+    )
+    emit(form, {"topics": rows, "errors": results.failed()}, rows, columns)
+    return results.finish_quietly()
+
+
+async def _all_topics(target: Target) -> list[TopicInfo]:
+    async with target.connect() as client:
+        return await client.admin.list_topics()
+
+
+def _topic_row(topic: TopicInfo) -> dict[str, Any]:
+    return {
+        "name": topic.name,
+        "topic_id": topic.topic_id,
+        "internal": is_internal(topic.name),
+        "partitions": len(topic.partitions),
+        "replication_factor": max((len(part.replicas) for part in topic.partitions), default=0),
+        "leaderless": sum(part.leader is None for part in topic.partitions),
+    }
+
+
+@topics.command(epilog=EXIT_CODES)
+@names_argument
+@regex_option
+@format_option
+@target_options
+def describe(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+    """Print configuration and partitions of topics."""
+    results = Results()
+    documents = []
+    for topic in run_async(_describe(target, names, regex=regex)):
+        error = error_from_code(topic.error, topic.message, topic.details) if topic.error else None
+        results.add(topic.name, "described", error)
+        if error is None:
+            documents.append(_description(topic))
+    if form == JSON:
+        emit_json({"topics": documents, "errors": results.failed()})
+    else:
+        for document in documents:
+            _print_description(document)
+    return results.finish_quietly()
+
+
+async def _describe(target: Target, names: Sequence[str], *, regex: bool) -> list[TopicDescription]:
+    async with target.connect() as client:
+        wanted = await topics_asked(client, names, regex=regex)
+        found = await client.admin.describe_topics(wanted, raise_errors=False)
+        return [found[name] for name in wanted if name in found]
+
+
+def _description(topic: TopicDescription) -> dict[str, Any]:
+    return {
+        "name": topic.name,
+        "topic_id": topic.topic_id,
+        "internal": topic.internal,
+        "configs": {key: {"value": c.value, "origin": c.origin} for key, c in sorted(topic.configs.items())},
+        "partitions": [
+            {
+                "partition": part.partition,
+                "leader": part.leader,
+                "leader_epoch": part.leader_epoch,
+                "replicas": part.replicas,
+                "isr": part.isr,
+            }
+            for part in topic.partitions
+        ],
+    }
+
+
+def _print_description(document: dict[str, Any]) -> None:
+    print(f"{document['name']}: id {document['topic_id']}, {len(document['partitions'])} partitions")
+    emit_table(
+        [{"key": key, **config} for key, config in document["configs"].items()],
+        (Column("CONFIG", "key"), Column("VALUE", "value"), Column("ORIGIN", "origin")),
+    )
+    columns = (
+        Column("PARTITION", "partition", number=True),
+        Column("LEADER", "leader", number=True),
+        Column("EPOCH", "leader_epoch", number=True),
+        Column("REPLICAS", "replicas", number_list),
+        Column("IN SYNC", "isr", number_list),
+    )
+    emit_table(document["partitions"], columns)
+
+
+@topics.command(epilog=EXIT_CODES)
+@names_argument
+@click.option("-p", "--partitions", type=click.IntRange(1), default=1, show_default=True, help="Number of partitions.")
+@click.option(
+    "-r", "--replication-factor", type=click.IntRange(0), default=0, help="Replicas.  [default: the cluster's]"
+)
+@config_option
+@click.option("--if-not-exists", is_flag=True, help="A topic that is there already is no error.")
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def create(
+    target: Target,
+    names: tuple[str, ...],
+    partitions: int,
+    replication_factor: int,
+    configs: tuple[str, ...],
+    if_not_exists: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Create topics; returns when they can be written."""
+    spec = {
+        "num_partitions": partitions,
+        "replication_factor": replication_factor,
+        "configs": parse_topic_configs(configs),
+    }
+
+    async def work() -> dict[str, TopicOutcome]:
+        async with target.connect() as client:
+            return await client.admin.create_topics(
+                dict.fromkeys(names, spec),
+                timeout_ms=target.settings.timeout_ms,
+                validate_only=dry_run,
+                raise_errors=False,
+            )
+
+    results = Results()
+    for outcome in run_async(work()).values():
+        there = if_not_exists and isinstance(outcome.error, TopicExists)
+        done = "exists" if there else "would be created" if dry_run else "created"
+        results.add(outcome.name, done, None if there else outcome.error)
+    return results.finish(form)
+
+
+@topics.command(epilog=EXIT_CODES)
+@names_argument
+@config_option
+@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Put a configuration back to its default.")
+@click.option("-p", "--partitions", type=click.IntRange(1), help="Let the topic have so many partitions in all.")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def alter(
+    target: Target,
+    names: tuple[str, ...],
+    configs: tuple[str, ...],
+    removed: tuple[str, ...],
+    partitions: int | None,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Change configurations of topics, or their number of partitions (which can only grow)."""
+    values = parse_topic_configs(configs)
+    show_retention(values)
+    spec = {"set": values, "remove": list(removed), "num_partitions": partitions or 0}
+    if not configs and not removed and partitions is None:
+        raise UsageError("nothing is to be changed; give -c KEY=VALUE, --remove KEY or -p N")
+    if partitions is not None and not dry_run:
+        confirm("Records with a key will go to other partitions than before. Add partitions?", yes=yes)
+
+    async def work() -> dict[str, TopicOutcome]:
+        async with target.connect() as client:
+            return await client.admin.alter_topics(
+                dict.fromkeys(await topics_asked(client, names, regex=regex, changing=True), spec),
+                timeout_ms=target.settings.timeout_ms,
+                validate_only=dry_run,
+                raise_errors=False,
+            )
+
+    results = Results()
+    for outcome in run_async(work()).values():
+        results.add(outcome.name, "would be changed" if dry_run else "changed", outcome.error)
+    return results.finish(form)
+
+
+@topics.command(epilog=EXIT_CODES)
+@names_argument
+@regex_option
+@click.option("--if-exists", is_flag=True, help="A topic that is not there is no error.")
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def delete(
+    target: Target, names: tuple[str, ...], regex: bool, if_exists: bool, dry_run: bool, yes: bool, form: str
+) -> int:
+    """Delete topics with all their records."""
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            wanted = await topics_asked(client, names, regex=regex, changing=True, none_is_fine=if_exists)
+            errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
+            there = [name for name in wanted if errors[name] is None]
+            await preview_topic_deletions(client, there)
+            if there and not dry_run:
+                confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
+                outcomes = await client.admin.delete_topics(
+                    there, timeout_ms=target.settings.timeout_ms, raise_errors=False
+                )
+                errors |= {name: outcome.error for name, outcome in outcomes.items()}
+        for name in wanted:
+            absent = if_exists and isinstance(errors[name], UnknownTopic)
+            done = "not there" if absent else "would be deleted" if dry_run else "deleted"
+            results.add(name, done, None if absent else errors[name])
+        return results
+
+    return run_async(work()).finish(form)
+
+
+async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError | None]:
+    """Each topic with the error that says that it is not there, or cannot be changed."""
+    found = await client.admin.describe_topics(names, raise_errors=False)
+    errors: dict[str, FlyqError | None] = dict.fromkeys(names)
+    for name in names:
+        topic = found.get(name)
+        if topic is None:
+            errors[name] = UnknownTopic(f"there is no topic {name!r}")
+        elif topic.error:
+            errors[name] = error_from_code(topic.error, topic.message, topic.details)
+        elif topic.internal:
+            errors[name] = InternalTopic(f"topic {name} is FlyQ's own and cannot be changed")
+    return errors
+
+
+@topics.command(epilog=EXIT_CODES)
+@names_argument
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def purge(target: Target, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str) -> int:
+    """Delete all records of topics that are there now; the topics stay."""
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            wanted = await topics_asked(client, names, regex=regex, changing=True)
+            errors = await _why_not(client, wanted)
+            ranges: dict[str, dict[TopicPartition, range]] = {}
+            for name in wanted:
+                if errors[name] is None:
+                    try:
+                        ranges[name] = await offset_ranges(client, name)
+                        show_deletion(name, ranges[name])
+                    except FlyqError as failure:
+                        errors[name] = failure
+            if ranges and not dry_run:
+                confirm(f"Delete all records of {', '.join(ranges)}?", yes=yes)
+                for name, partitions in ranges.items():
+                    ends = {tp: offsets.stop for tp, offsets in partitions.items()}
+                    try:
+                        await client.admin.delete_records(ends, timeout_ms=target.settings.timeout_ms)
+                    except FlyqError as failure:
+                        errors[name] = failure
+        for name in wanted:
+            deleted = 0 if errors[name] else sum(map(len, ranges[name].values()))
+            results.add(name, "would be purged" if dry_run else "purged", errors[name], records=deleted)
+        return results
+
+    return run_async(work()).finish(form)

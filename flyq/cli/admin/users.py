@@ -1,0 +1,146 @@
+"""`flyq admin users`: who can log in with a password."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
+from flyq.cli.common.output import Column, emit
+from flyq.cli.common.results import Results
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.secrets import new_password
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import FlyqError, UsageError
+from flyq.model.times import format_time_ms
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+password_option = click.option(
+    "--password-file",
+    metavar="FILE",
+    help="Its first line is the password; - = standard input. Else FLYQ_NEW_PASSWORD, else it is asked for.",
+)
+no_password_option = click.option(
+    "--no-password", is_flag=True, help="The user comes by client certificate or token only."
+)
+
+
+@click.group(epilog=EXIT_CODES)
+def users() -> None:
+    """Users: who can log in. What they may do, `flyq admin acls` says."""
+
+
+@users.command("list", epilog=EXIT_CODES)
+@format_option
+@target_options
+def list_users(target: Target, form: str) -> int:
+    """Print all users."""
+
+    async def work() -> list[dict[str, Any]]:
+        async with target.connect() as client:
+            found = await client.admin.describe_users()
+        return [
+            {"user": name, "password": user.password, "tokens": user.tokens, "created_ms": user.created_ms}
+            for name, user in found.items()
+        ]
+
+    rows = run_async(work())
+    columns = (
+        Column("USER", "user"),
+        Column("PASSWORD", "password", yes_no),
+        Column("TOKENS", "tokens", number=True),
+        Column("CREATED", "created_ms", format_time_ms),
+    )
+    emit(form, {"users": rows}, rows, columns)
+    return 0
+
+
+def yes_no(value: object) -> str:
+    """In a table."""
+    return "yes" if value else "no"
+
+
+@users.command("create", epilog=EXIT_CODES)
+@click.argument("name", metavar="USER")
+@password_option
+@no_password_option
+@dry_run_option
+@format_option
+@target_options
+def create_user(
+    target: Target, name: str, password_file: str | None, no_password: bool, dry_run: bool, form: str
+) -> int:
+    """Make a user. It may do nothing until a rule says so."""
+    password = _password(password_file, no_password=no_password)
+    return one_change(
+        target,
+        name,
+        "created",
+        lambda client: client.admin.create_user(name, password, validate_only=dry_run),
+        dry_run=dry_run,
+    ).finish(form)
+
+
+@users.command("alter", epilog=EXIT_CODES)
+@click.argument("name", metavar="USER")
+@password_option
+@no_password_option
+@dry_run_option
+@format_option
+@target_options
+def alter_user(
+    target: Target, name: str, password_file: str | None, no_password: bool, dry_run: bool, form: str
+) -> int:
+    """Give a user another password. Connections that logged in with the old one have to do so again."""
+    password = _password(password_file, no_password=no_password)
+    return one_change(
+        target,
+        name,
+        "changed",
+        lambda client: client.admin.alter_user(name, password, validate_only=dry_run),
+        dry_run=dry_run,
+    ).finish(form)
+
+
+@users.command("delete", epilog=EXIT_CODES)
+@click.argument("name", metavar="USER")
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def delete_user(target: Target, name: str, dry_run: bool, yes: bool, form: str) -> int:
+    """Delete a user with its tokens, rules and quota."""
+    confirm(f"Delete user {name} with its tokens, rules and quota?", yes=yes or dry_run)
+    return one_change(
+        target, name, "deleted", lambda client: client.admin.delete_user(name, validate_only=dry_run), dry_run=dry_run
+    ).finish(form)
+
+
+def _password(path: str | None, *, no_password: bool) -> str | None:
+    if no_password and path is not None:
+        raise UsageError("--no-password and --password-file contradict each other")
+    return None if no_password else new_password(path)
+
+
+def one_change(
+    target: Target, name: str, done: str, change: Callable[[Client], Awaitable[None]], *, dry_run: bool
+) -> Results:
+    """The one row of a command that changes one thing. Raises what keeps it from reaching a broker."""
+    done = f"would be {done}" if dry_run else done
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            try:
+                await change(client)
+            except FlyqError as error:
+                results.add(name, done, error)
+            else:
+                results.add(name, done)
+        return results
+
+    return run_async(work())

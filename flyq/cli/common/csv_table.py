@@ -1,0 +1,97 @@
+"""CSV as spreadsheets and other programs save it, and cells that are safe to open in a spreadsheet."""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import io
+import re
+from collections.abc import Iterator, Sequence
+from itertools import islice, zip_longest
+
+from flyq.cli.common.terminal import escaped
+from flyq.model.errors import UsageError
+
+_DELIMITERS = ",;\t|"
+_MAX_TITLE_ROWS = 20
+# A spreadsheet may split at semicolons instead of commas, so a formula can also start after one.
+_UNSAFE = re.compile(r"\A[-=+@' ]| \Z|;")
+
+
+def safe_cell(text: str) -> str:
+    """Write as `\\xNN` the characters of printable text that could start a formula or be taken for padding."""
+    return _UNSAFE.sub(lambda match: escaped(match[0]), text)
+
+
+def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> Iterator[tuple[int, dict[str, str]]]:
+    """Read a table, skipping a title above the header, `#` comments, empty rows and empty unnamed columns.
+
+    Args:
+        text: The decoded file.
+        columns: The allowed column names in lower case. The header may have them in any order and case.
+        required: The columns that must be present, in the order of a file without a header. The last is a number.
+
+    Yields:
+        The line number and the untrimmed cells of each row, by column name.
+
+    Raises:
+        UsageError: The header or a row is invalid.
+    """
+    delimiter, header_line, names = _layout(text, columns, required)
+    for line, cells in _rows(text, delimiter):
+        if line <= header_line or _names(cells) == names:
+            continue
+        pairs = list(zip_longest(names, cells))
+        if any(cell is None if name else cell and cell.strip() for name, cell in pairs):
+            raise UsageError(
+                f"line {line} of the file has the wrong number of values for {','.join(filter(None, names))}"
+            )
+        yield line, {name: cell for name, cell in pairs if name}
+
+
+def whole_number(cell: str, column: str) -> int:
+    """Parse a cell. Raises `UsageError` for `5.000`, which is ambiguous, and `1.2E+11`, which has lost digits."""
+    match = re.fullmatch(r"\+?([0-9]{1,19})(?:[.,]00?)?", cell.strip())
+    if match is None:
+        raise UsageError(f"{column} is {cell[:40]!r}; write digits only, without a sign, separators or an exponent")
+    return int(match[1])
+
+
+def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple[str, int, list[str]]:
+    """The delimiter, the line of the header (0 if there is none) and the column names."""
+    expected = f"the first line of the file must name its columns, as {','.join(columns)}"
+    for delimiter in _DELIMITERS:
+        for index, (line, names) in enumerate(_first_rows(text, delimiter)):
+            filled = list(filter(None, names))
+            if set(filled) >= set(required):
+                for name in filled:
+                    if name not in columns or filled.count(name) > 1:
+                        raise UsageError(f"{expected}; the column {name[:100]!r} is unknown or repeated")
+                return delimiter, line, names
+            if index == 0 and len(filled) == len(required) and filled[-1].isdigit():
+                return delimiter, 0, list(required)
+            if len(filled) >= len(required):
+                break  # data, which must not be skipped as a title
+    first = text[:200].partition("\n")[0].strip()
+    raise UsageError(f"{expected}, unless every line is {','.join(required)}; it is {first!r}")
+
+
+def _first_rows(text: str, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+    with contextlib.suppress(UsageError):  # quoted cells are invalid with the wrong delimiter
+        for line, cells in islice(_rows(text, delimiter), _MAX_TITLE_ROWS):
+            yield line, _names(cells)
+
+
+def _names(cells: Sequence[str]) -> list[str]:
+    return [cell.strip().lower() for cell in cells]
+
+
+def _rows(text: str, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+    reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, strict=True)
+    try:
+        for cells in reader:
+            filled = [cell for cell in cells if cell.strip()]
+            if len(filled) > 1 or (filled and not filled[0].startswith("#")):
+                yield reader.line_num, cells
+    except csv.Error as error:
+        raise UsageError(f"line {reader.line_num} of the file is not valid CSV: {error}") from None

@@ -1,0 +1,69 @@
+"""Ids of groups and members on a terminal. They are bytes of any kind: what is printable text is shown as it is, the
+rest and every backslash as `\\xNN`, so that what is shown can be typed again and no two ids look alike.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+from flyq.cli.common.options import matching
+from flyq.cli.common.terminal import escaped
+from flyq.model.errors import FlyqError, UnknownGroup, UnknownMember, UsageError
+from flyq.model.limits import MAX_GROUP_ID
+
+_ESCAPE = re.compile(rb"\\x([0-9A-Fa-f]{2})")
+
+
+def id_text(data: bytes) -> str:
+    """See the module."""
+    text = data.decode("utf-8", "surrogateescape")
+    return "".join(c if c.isprintable() and c != "\\" else escaped(c) for c in text)
+
+
+def id_bytes(text: str) -> bytes:
+    """The id that was typed: `\\xNN` is a byte, everything else itself."""
+    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), text.encode("utf-8", "surrogateescape"))
+
+
+def group_bytes(text: str) -> bytes:
+    """The same, of a group. Raises `UsageError`."""
+    group = id_bytes(text)
+    if not 1 <= len(group) <= MAX_GROUP_ID:
+        raise UsageError(f"a group id has 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
+    return group
+
+
+def groups_asked(names: Sequence[str], known: Iterable[bytes], *, regex: bool) -> list[bytes]:
+    """The groups asked for: as they are, or all known ones whose text fits one of the expressions. Raises
+    `UsageError`."""
+    if not regex:
+        return list(dict.fromkeys(group_bytes(name) for name in names))
+    texts = {id_text(group): group for group in known}
+    return [texts[text] for text in matching(names, texts, regex=True)]
+
+
+def unknown_group(group: bytes) -> FlyqError:
+    """There is none of this id."""
+    return UnknownGroup(f"there is no group {id_text(group)}; flyq admin groups list shows what there is")
+
+
+def member_text(member: bytes) -> str:
+    """Members' ids are random: hexadecimal."""
+    return member.hex()
+
+
+def member_bytes(text: str) -> bytes:
+    """The id of a member as `describe` shows it. Raises `UsageError`."""
+    try:
+        member = bytes.fromhex(text)
+    except ValueError:
+        member = b""
+    if not member:
+        raise UsageError(f"a member is named by its id in hexadecimal, as describe --members shows it, not {text!r}")
+    return member
+
+
+def unknown_member(group: bytes, member: bytes) -> FlyqError:
+    """There is none of this id."""
+    return UnknownMember(f"group {id_text(group)} has no member {member_text(member)}")

@@ -1,0 +1,132 @@
+"""Options that mean the same on every command that has them."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, cast
+
+import click
+
+from flyq.cli.common.exit_codes import FAILED
+from flyq.cli.common.output import FORMATS, TABLE, note
+from flyq.model.errors import ConfigError, UsageError
+
+config_file_option = click.option(
+    "--config",
+    "config_file",
+    envvar="FLYQ_CONFIG",
+    metavar="FILE",
+    show_envvar=True,
+    help="Settings file (TOML).",
+)
+format_option = click.option(
+    "--format", "form", type=click.Choice(FORMATS), default=TABLE, show_default=True, help="Form of the output."
+)
+dry_run_option = click.option("--dry-run", is_flag=True, help="Check and show what would be done, change nothing.")
+yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+regex_option = click.option("-r", "--regex", is_flag=True, help="Names are regular expressions for whole names.")
+topics_argument = click.argument("names", nargs=-1, metavar="[TOPIC]...")
+numbers_option = click.option("-p", "--partitions", "numbers", metavar="P,...", help="Only these partitions.")
+progress_option = click.option("--no-progress", is_flag=True, help="Show no progress, not even on a terminal.")
+
+key_option = click.option("--key", help="Only records with this key.")
+headers_option = click.option(
+    "--header", "headers", multiple=True, metavar="NAME[=VALUE]", help="Only records with this header."
+)
+
+
+def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """-b, --config and --timeout; the command gets them as one argument `target`."""
+
+    @click.option(
+        "-b",
+        "--bootstrap-servers",
+        metavar="HOST:PORT,...",
+        help="Brokers to ask first.  [env var: FLYQ_BOOTSTRAP_SERVERS; default: localhost:7171]",
+    )
+    @config_file_option
+    @click.option("--timeout", metavar="DURATION", help="Longest time for one request.  [default: 30s]")
+    @functools.wraps(function)
+    def command(
+        *args: Any, bootstrap_servers: str | None, config_file: str | None, timeout: str | None, **kwargs: Any
+    ) -> Any:
+        from flyq.cli.common.runtime import make_target
+
+        return function(*args, target=make_target(config_file, bootstrap_servers, timeout), **kwargs)
+
+    return cast(Callable[..., Any], command)
+
+
+def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
+    """`-c key=value` options. Raises `UsageError`."""
+    found: dict[str, str] = {}
+    for pair in pairs:
+        key, separator, value = pair.partition("=")
+        key = key.strip()
+        if not separator or not key:
+            raise UsageError(f"-c takes key=value, not {pair!r}")
+        if key in found:
+            raise UsageError(f"-c {key} is given twice")
+        found[key] = value
+    return found
+
+
+def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
+    """`-c key=value` options, rewritten so that older brokers read them correctly. Raises `UsageError`."""
+    from flyq.model.config_input import is_retention_period, rewrite_value
+    from flyq.model.units import check_unambiguous
+
+    configs = parse_configs(pairs)
+    for key, text in configs.items():
+        try:
+            if key.endswith((".ms", ".bytes")):
+                check_unambiguous(text, months_plausible=is_retention_period(key))
+        except ConfigError as error:
+            raise UsageError(f"{key}: {error.message}") from None
+        with contextlib.suppress(ConfigError):  # the broker reports invalid values, for each topic
+            configs[key] = rewrite_value(key, text)
+    return configs
+
+
+def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
+    """`0,2,5` or `0-3`; None for None. Raises `UsageError`."""
+    if text is None:
+        return None
+    found: dict[int, None] = {}
+    for part in text.split(","):
+        match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", part.strip())
+        if match is None:
+            raise UsageError(f"{what} takes numbers such as 0,2,5 or 0-3, not {text!r}")
+        first, last = int(match[1]), int(match[2] or match[1])
+        if last < first:
+            raise UsageError(f"{what} {part} is an empty range; write {last}-{first}")
+        if last - first >= 100_000:
+            raise UsageError(f"{what} {part} names too many")
+        found.update(dict.fromkeys(range(first, last + 1)))
+    return list(found)
+
+
+def matching(names: Sequence[str], known: Iterable[str], *, regex: bool) -> list[str]:
+    """The names asked for: as they are, or all known ones that fit one of the regular expressions."""
+    if not regex:
+        return list(dict.fromkeys(names))
+    try:
+        patterns = [re.compile(name) for name in names]
+    except re.error as error:
+        raise UsageError(f"not a regular expression: {error}") from None
+    return [name for name in known if any(pattern.fullmatch(name) for pattern in patterns)]
+
+
+def confirm(question: str, *, yes: bool) -> None:
+    """Ask on a terminal; elsewhere --yes is needed. Raises `UsageError`, or ends the command."""
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise UsageError(f"{question} Say --yes when nobody is there to ask.")
+    if not click.confirm(question, err=True):
+        note("nothing was changed")
+        raise click.exceptions.Exit(FAILED)

@@ -1,0 +1,104 @@
+"""What commands print: a table for people or JSON with a fixed schema for programs.
+
+A command makes rows (dicts with the same keys in the same order); the keys are the JSON's fields, the columns say
+which of them a table shows and how.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from flyq.cli.common.terminal import shown_json
+from flyq.model.names import terminal_text
+
+if TYPE_CHECKING:
+    from rich.console import JustifyMethod, OverflowMethod
+    from rich.table import Table
+
+    from flyq.protocol.messages.core import Message
+
+TABLE = "table"
+JSON = "json"
+FORMATS = (TABLE, JSON)
+
+
+class Column(NamedTuple):
+    """A column of a table: `key` of the row, how to show its value, and whether it is a number (right-aligned)."""
+
+    title: str
+    key: str
+    show: Callable[[Any], str] = str
+    number: bool = False
+
+
+def emit(form: str, document: Mapping[str, Any], rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
+    """Print `document` as JSON, or `rows` as a table."""
+    if form == JSON:
+        emit_json(document)
+    else:
+        emit_table(rows, columns)
+
+
+def emit_json(document: Any) -> None:
+    """One JSON document, indented."""
+    text = msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
+    sys.stdout.write((shown_json(text) if sys.stdout.isatty() else text) + "\n")
+
+
+def emit_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
+    """A table without borders; as wide as it needs when standard output is no terminal."""
+    from rich.console import Console
+
+    class Output(Console):
+        def on_broken_pipe(self) -> None:
+            raise BrokenPipeError  # rich would end the program with exit code 1
+
+    table = make_table(rows, columns)
+    Output(width=None if sys.stdout.isatty() else 100_000, highlight=False).print(table)
+
+
+def make_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column], *, one_line: bool = False) -> Table:
+    """The table; `one_line` cuts what is too wide for the screen, instead of going on below."""
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    for column in columns:
+        justify: JustifyMethod = "right" if column.number else "left"
+        overflow: OverflowMethod = "ellipsis" if one_line else "fold"
+        table.add_column(column.title, justify=justify, overflow=overflow, no_wrap=one_line)
+    for row in rows:
+        table.add_row(*(Text(shown(row[column.key], column.show)) for column in columns))
+    return table
+
+
+def shown(value: Any, show: Callable[[Any], str]) -> str:
+    """A cell's text, made safe for a terminal: topic names and messages may come from elsewhere."""
+    if value is None:
+        return "-"
+    return "".join(c if c.isprintable() else "?" for c in show(value))
+
+
+def whole(message: Message) -> dict[str, Any]:
+    """All fields: messages leave those at their default out when they are encoded."""
+    return {name: _whole(getattr(message, name)) for name in message.__struct_fields__}
+
+
+def _whole(value: Any) -> Any:
+    if isinstance(value, list):
+        return [_whole(item) for item in value]
+    return whole(value) if hasattr(value, "__struct_fields__") else value
+
+
+def number_list(value: Sequence[int]) -> str:
+    """`1,2,3`"""
+    return ",".join(map(str, value)) or "-"
+
+
+def note(text: str) -> None:
+    """A line for people, on standard error."""
+    print(terminal_text(text), file=sys.stderr)

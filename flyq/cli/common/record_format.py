@@ -1,0 +1,113 @@
+"""How a record is written to standard output: `value`, `json`, or a line of percent tokens as kcat has them.
+
+%t topic   %p partition   %o offset   %k key   %v value   %h headers   %d timestamp (ms)   %s value length
+%% a percent sign   \\n \\t \\r \\\\ and \\xHH as in other languages
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from flyq.cli.common.terminal import json_line, shown_line, shown_text
+from flyq.client.records import ConsumerRecord
+from flyq.model.errors import UsageError
+from flyq.records.json_form import json_bytes, json_headers
+
+Formatter = Callable[[ConsumerRecord], bytes]
+
+_PIECE = re.compile(r"%(.?)|\\(x[0-9A-Fa-f]{2}|.?)|[^%\\]+", re.DOTALL)
+_ESCAPES = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
+_MISSING = b""
+
+
+def _headers(record: ConsumerRecord) -> bytes:
+    return b",".join(name.encode() + b"=" + (value or b"") for name, value in record.headers)
+
+
+_TOKENS: dict[str, Formatter] = {
+    "t": lambda record: record.topic.encode(),
+    "p": lambda record: b"%d" % record.partition,
+    "o": lambda record: b"%d" % record.offset,
+    "k": lambda record: _MISSING if record.key is None else record.key,
+    "v": lambda record: _MISSING if record.value is None else record.value,
+    "h": _headers,
+    "d": lambda record: b"%d" % record.timestamp,
+    "s": lambda record: b"%d" % (-1 if record.value is None else len(record.value)),
+}
+
+
+_ON_TERMINAL: dict[str, Formatter] = _TOKENS | {
+    "k": lambda record: shown_line(record.key or b""),
+    "v": lambda record: shown_text(record.value or b""),
+    "h": lambda record: shown_line(_headers(record)),
+}
+
+
+def formatter(text: str, *, terminal: bool = False) -> Formatter:
+    """The function that writes a record, for the value of `-f`. `terminal`: what a record holds is shown there, and not
+    obeyed; what the format itself says is the user's. Raises `UsageError`."""
+    if text == "value":
+        if not terminal:
+            return lambda record: (record.value or b"") + b"\n"
+        text = "%v\\n"
+    if text == "json":
+        return lambda record: json_line(record_document(record), terminal=terminal)
+    if "%" not in text:
+        raise UsageError(f"-f takes value, json or a text with tokens such as '%k:%v\\n', not {text!r}")
+    pieces = parse_tokens(text, _ON_TERMINAL if terminal else _TOKENS)
+    return lambda record: b"".join([piece if isinstance(piece, bytes) else piece(record) for piece in pieces])
+
+
+def parse_tokens(text: str, tokens: Mapping[str, Formatter]) -> list[bytes | Formatter]:
+    """Literal bytes and token functions in order. Raises `UsageError` naming the token that is not known."""
+    return [piece if isinstance(piece, bytes) else tokens[piece] for piece in split_tokens(text)]
+
+
+def split_tokens(text: str) -> list[bytes | str]:
+    """Literal bytes and token letters in order; neighbouring literals are one. Raises `UsageError`."""
+    pieces: list[bytes | str] = []
+    for match in _PIECE.finditer(text):
+        token, escape = match[1], match[2]
+        if token is not None and token != "%":
+            if token not in _TOKENS:
+                raise UsageError(
+                    f"-f has the unknown token '%{token}'; known are {', '.join('%' + t for t in _TOKENS)}"
+                )
+            pieces.append(token)
+            continue
+        literal = (
+            b"%"
+            if token is not None
+            else match[0].encode("utf-8", "surrogateescape")
+            if escape is None
+            else unescape(escape)
+        )
+        if pieces and isinstance(pieces[-1], bytes):
+            pieces[-1] += literal
+        else:
+            pieces.append(literal)
+    return pieces
+
+
+def unescape(escape: str) -> bytes:
+    """The byte for an escape, given without its backslash. Raises `UsageError`."""
+    if escape[:1] == "x" and len(escape) == 3:
+        return bytes([int(escape[1:], 16)])
+    if escape not in _ESCAPES:
+        raise UsageError(f"-f has the unknown escape '\\{escape}'; known are \\n \\t \\r \\0 \\\\ \\xHH")
+    return _ESCAPES[escape]
+
+
+def record_document(record: ConsumerRecord) -> dict[str, Any]:
+    """A record as JSON values; `flyq produce -f json` reads the same form."""
+    return {
+        "topic": record.topic,
+        "partition": record.partition,
+        "offset": record.offset,
+        "timestamp": record.timestamp,
+        "key": json_bytes(record.key),
+        "value": json_bytes(record.value),
+        "headers": json_headers(record.headers),
+    }

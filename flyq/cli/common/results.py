@@ -1,0 +1,58 @@
+"""What became of each item of a command that changes several: one row each, and the exit code."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from flyq.cli.common.exit_codes import exit_code_of_many
+from flyq.cli.common.output import JSON, emit_json, note
+from flyq.model.errors import FlyqError
+
+
+def error_document(error: FlyqError | None) -> dict[str, Any] | None:
+    """`{"code", "name", "message"}`, None for no error."""
+    if error is None:
+        return None
+    return {"code": error.code, "name": type(error).__name__, "message": error.message}
+
+
+class Results:
+    """Rows `{"name", "result", "error", ...}` in the order of the items."""
+
+    def __init__(self) -> None:
+        self.rows: list[dict[str, Any]] = []
+        self.errors: list[FlyqError | None] = []
+
+    def add(self, name: str, result: str, error: FlyqError | None = None, **facts: Any) -> None:
+        """`result` is one word such as `created`; with an error it is `failed`."""
+        self.errors.append(error)
+        self.rows.append(
+            {"name": name, "result": "failed" if error else result, **facts, "error": error_document(error)}
+        )
+
+    def failed(self) -> list[dict[str, Any]]:
+        """`{"name", "error"}` of each item that failed."""
+        return [{"name": row["name"], "error": row["error"]} for row in self.rows if row["error"] is not None]
+
+    def finish(self, form: str) -> int:
+        """Print them, errors on standard error too, and return the exit code."""
+        if form == JSON:
+            emit_json({"results": self.rows})
+        else:
+            for row in self.rows:
+                if row["error"] is None:
+                    print(f"{row['name']}: {row['result']}{_facts(row)}")
+        return self.finish_quietly()
+
+    def finish_quietly(self) -> int:
+        """Print only the errors, and return the exit code."""
+        for row, error in zip(self.rows, self.errors, strict=True):
+            if error is not None:
+                note(f"flyq: error: {row['name']}: {error.message}")
+        return exit_code_of_many(self.errors)
+
+
+def _facts(row: Mapping[str, Any]) -> str:
+    facts = {key: value for key, value in row.items() if key not in ("name", "result", "error")}
+    return f" ({', '.join(f'{key} {value}' for key, value in facts.items())})" if facts else ""

@@ -1,0 +1,97 @@
+"""Running a command's coroutine, and reaching a broker as the options, the environment and the file say."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from flyq.app.config import ClientSection, load_settings
+from flyq.cli.common.output import note
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from flyq.client.api import Client
+    from flyq.client.events import StateEvent
+
+T = TypeVar("T")
+
+_TOLD = frozenset(
+    {
+        "fetch_failed", "fetch_recovered", "offset_reset", "possible_duplicate",
+        "commit_failed", "group_trouble", "partitions_lost",
+    }
+)  # fmt: skip
+
+
+def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
+    """uvloop's when it is installed (extra `fast`), else asyncio's."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop
+    return uvloop.new_event_loop
+
+
+def run_async(main: Coroutine[Any, Any, T]) -> T:
+    """Run a command to its end. Ctrl-C cancels it, waits for its clean-up, and raises KeyboardInterrupt."""
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        return runner.run(main)
+
+
+def quiet_client() -> None:
+    """The client logs nothing: what ends a command is its error, and what else matters the command tells itself."""
+    log = logging.getLogger("flyq.client")
+    log.propagate = False
+    log.addHandler(logging.NullHandler())
+
+
+class Target(NamedTuple):
+    """The broker that a command talks to."""
+
+    settings: ClientSection
+
+    def tls(self) -> SSLContext | None:
+        """None = plain text. Reads the files. Raises `ConfigError`."""
+        settings = self.settings
+        if not (settings.tls or settings.authority or settings.certificate):
+            return None
+        from flyq.security.tls.port_tls import client_tls
+
+        return client_tls(settings.authority, settings.certificate, settings.key)
+
+    @asynccontextmanager
+    async def connect(self) -> AsyncIterator[Client]:
+        """A connected client. Raises `BrokerUnreachable` naming what was tried."""
+        from flyq.client.api import connect
+
+        quiet_client()
+        settings = self.settings
+        async with connect(
+            settings.bootstrap_servers,
+            client_id=settings.client_id,
+            request_timeout_ms=settings.timeout_ms,
+            connect_timeout_ms=min(10_000, settings.timeout_ms),
+            ssl=await asyncio.to_thread(self.tls),
+            user=settings.user,
+            password=settings.password,
+            token=settings.token,
+            on_state=_tell,
+        ) as client:
+            yield client
+
+
+def _tell(event: StateEvent) -> None:
+    """What a user of a command that goes on should know."""
+    if event.kind in _TOLD:
+        note(f"flyq: warning: {event.message}")
+
+
+def make_target(config_file: str | None, bootstrap_servers: str | None, timeout: str | None) -> Target:
+    """The effective client settings. Raises `ConfigError`."""
+    flags = {"client.bootstrap_servers": bootstrap_servers, "client.timeout_ms": timeout}
+    return Target(load_settings(config_file, os.environ, flags).section("client"))

@@ -1,0 +1,65 @@
+"""Where `flyq consume` starts and stops in each partition: what `-o` says, and what the brokers know of the logs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from flyq.cli.consume.offset_spec import From, OffsetSpec, start_offset
+from flyq.model.errors import CorruptBatch, CorruptLog, OffsetOutOfRange, UnsupportedCodec
+from flyq.model.ids import TopicPartition
+
+if TYPE_CHECKING:
+    from flyq.client.consumer.consumer import Consumer
+
+_Offsets = dict[TopicPartition, int]
+
+
+async def find_bounds(
+    consumer: Consumer, tps: Sequence[TopicPartition], spec: OffsetSpec, *, until_end: bool
+) -> tuple[_Offsets, _Offsets]:
+    """Where to start in each partition, and where to stop (none = never). Raises `OffsetOutOfRange`."""
+    low, high = await consumer.beginning_offsets(tps), await consumer.end_offsets(tps)
+    if spec.kind is From.OFFSET:
+        _check_offset(spec.value, low, high, until_end=until_end)
+    at_time: _Offsets = {}
+    if spec.kind is From.TIME:
+        found = await consumer.offsets_for_times(dict.fromkeys(tps, spec.value))
+        at_time = {tp: record.offset for tp, record in found.items() if record is not None}
+    starts = {tp: start_offset(spec, low[tp], high[tp], at_time.get(tp)) for tp in tps}
+    if spec.kind is From.LAST:
+        for tp in tps:
+            if low[tp] < starts[tp] < high[tp]:
+                starts[tp], high[tp] = await _last_records(consumer, tp, spec.value, low[tp], high[tp])
+    stops = dict(high) if until_end else {}
+    if spec.until_ms is not None:
+        found = await consumer.offsets_for_times(dict.fromkeys(tps, spec.until_ms))
+        stops = {tp: record.offset if record is not None else high[tp] for tp, record in found.items()}
+    return starts, stops
+
+
+def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool) -> None:
+    """Raises `OffsetOutOfRange`. Who stops at the end misses nothing in partitions that end before, if others go on."""
+    outside = [tp for tp in low if not low[tp] <= offset <= high[tp]]
+    if until_end and len(outside) < len(low):
+        outside = [tp for tp in outside if offset < low[tp]]
+    if outside:
+        tp = outside[0]
+        raise OffsetOutOfRange(
+            f"{tp}: offset {offset} is not in the log, which begins at {low[tp]} and ends before {high[tp]}; "
+            "-p chooses partitions, and -o start, end, -N or @TIME is a place in each",
+            {"start": low[tp], "end": high[tp]},
+        )
+
+
+async def _last_records(consumer: Consumer, tp: TopicPartition, count: int, low: int, high: int) -> tuple[int, int]:
+    """The offset of the first of the last `count` records, and the end behind them: compaction leaves fewer records
+    than offsets. What cannot be decoded counts as a record for each offset; whoever reads it is told."""
+    start, left = high, count
+    try:
+        async for record in consumer.backwards(count, tp):
+            high = max(high, record.offset + 1)  # some have come since the end was asked for
+            start, left = record.offset, left - 1
+    except (CorruptBatch, CorruptLog, UnsupportedCodec):
+        return max(low, start - left), high
+    return start, high

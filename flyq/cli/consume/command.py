@@ -1,0 +1,279 @@
+"""`flyq consume`: records of topics to standard output."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+
+from flyq.cli.common.group_names import group_bytes
+from flyq.cli.common.input import argument_bytes
+from flyq.cli.common.options import (
+    headers_option,
+    key_option,
+    parse_numbers,
+    progress_option,
+    regex_option,
+    target_options,
+)
+from flyq.cli.common.output import note
+from flyq.cli.common.progress import Progress
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.consume.bounds import find_bounds
+from flyq.cli.consume.group import GroupEnd, check_spec, group_consumer, until_sigterm
+from flyq.cli.consume.offset_spec import From, OffsetSpec, parse_offset_spec
+from flyq.cli.consume.offsets_lines import OffsetsLines, output_lines
+from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_found
+from flyq.cli.produce.record_lines import parse_header
+from flyq.cli.root import EXIT_CODES
+from flyq.client.records import ConsumerRecord
+from flyq.host.clock import SystemClock
+from flyq.model.errors import (
+    CorruptBatch,
+    OffsetOutOfRange,
+    UnknownPartition,
+    UnknownTopicId,
+    UnsupportedCodec,
+    UsageError,
+)
+from flyq.model.ids import TopicPartition
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.client.consumer.consumer import Consumer
+
+FORMAT_HELP = (
+    "value, json, or a text with %t topic, %p partition, %o offset, %k key, %v value, %h headers, %d timestamp, "
+    "%s value length, \\n, \\t."
+)
+_POLL_MS = 500
+_BATCH = 10_000
+
+
+class Job(NamedTuple):
+    """What is wanted, and how it is written."""
+
+    topics: Sequence[str]
+    regex: bool
+    partitions: list[int] | None
+    spec: OffsetSpec
+    until_end: bool
+    limit: int | None
+    key: bytes | None
+    headers: Sequence[tuple[str, bytes | None]]
+    skip_corrupt: bool
+    offsets: OffsetsLines
+    group: bytes | None = None
+    instance: str | None = None
+    commit: bool = True
+    where: Where | None = None
+
+    def wants(self, record: ConsumerRecord) -> bool:
+        """Does the record pass --key and --header?"""
+        if self.key is not None and record.key != self.key:
+            return False
+        return all(
+            any(name == wanted and (value is None or found == value) for name, found in record.headers)
+            for wanted, value in self.headers
+        )
+
+
+@click.command(epilog=EXIT_CODES)
+@click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
+@click.option("-g", "--group", metavar="GROUP", help="Share the partitions with the group's other members, and commit.")
+@click.option("--instance", metavar="ID", help="With -g: a member that keeps its partitions while it is away shortly.")
+@click.option("--no-commit", is_flag=True, help="With -g: commit nothing.")
+@click.option(
+    "-o",
+    "--offset",
+    metavar="WHERE",
+    help="Where to start: start, end, N, -N (the last N records of each partition), @TIME, or @TIME:TIME (and where to "
+    "stop). With -g: stored (where the group stands), or start or end for where it has committed nothing.  "
+    "[default: end; with -g stored]",
+)
+@click.option("-p", "--partitions", metavar="P,...", help="Only these partitions.")
+@click.option("-n", "--count", type=click.IntRange(1), help="Stop after COUNT records.")
+@click.option("-e", "--exit", "until_end", is_flag=True, help="Stop at the end as it is now.")
+@click.option(
+    "-f",
+    "--record-format",
+    default="value",
+    show_default=True,
+    metavar="FORMAT",
+    help=FORMAT_HELP,
+)
+@key_option
+@headers_option
+@click.option(
+    "--where",
+    metavar="FIELD=VALUE",
+    help="Records found by a secondary index, of all that is there: key=V, header.NAME=V, json.PATH=V, "
+    "cbor.PATH=V. V* = values that begin with V.",
+)
+@click.option("--order", type=click.Choice(ORDERS), help="With --where: what comes first.  [default: oldest]")
+@click.option("--skip-corrupt", is_flag=True, help="Tell of batches that cannot be decoded, and go on behind them.")
+@regex_option
+@progress_option
+@target_options
+def consume(
+    target: Target,
+    topics: tuple[str, ...],
+    group: str | None,
+    instance: str | None,
+    no_commit: bool,
+    offset: str | None,
+    partitions: str | None,
+    count: int | None,
+    until_end: bool,
+    record_format: str,
+    key: str | None,
+    headers: tuple[str, ...],
+    where: str | None,
+    order: str | None,
+    skip_corrupt: bool,
+    regex: bool,
+    no_progress: bool,
+) -> None:
+    """Print the records of TOPICs as they come, until Ctrl-C, the COUNTth, or (with -e) the end.
+
+    Values are written as they are, a newline behind each; on a terminal, control characters are escaped. Times are
+    ISO 8601 (UTC unless they name an offset), milliseconds since 1970, or how long ago: 2024-05-01T12:00,
+    1714564800000, 90m.
+
+    With -g a record counts as done when it is written; with -p, partitions are read without sharing them. A GROUP of
+    any bytes is typed as flyq admin groups shows it.
+    """
+    if group is None and (instance is not None or no_commit):
+        raise UsageError("--instance and --no-commit are for members of a group; name it with -g")
+    if where is not None and (group is not None or offset is not None):
+        raise UsageError("--where looks at all that is there; -o and -g do not go with it")
+    if where is None and order is not None:
+        raise UsageError("--order is for what --where finds; flyq tail prints the newest records")
+    found_by = None if where is None else parse_where(where)._replace(newest_first=order == NEWEST)
+    spec = parse_offset_spec(offset or ("end" if group is None else "stored"), SystemClock().wall_ms())
+    if group is not None:
+        check_spec(spec)
+    elif spec.kind is From.STORED:
+        raise UsageError("-o stored is where a group stands; name it with -g")
+    job = Job(
+        topics,
+        regex,
+        parse_numbers(partitions),
+        spec,
+        until_end,
+        count,
+        None if key is None else argument_bytes(key),
+        [parse_header(text) for text in headers],
+        skip_corrupt,
+        output_lines(record_format),
+        None if group is None else group_bytes(group),
+        instance,
+        not no_commit,
+        found_by,
+    )
+    run_async(_consume(target, job, progress=not no_progress and not sys.stdout.isatty()))
+
+
+async def _consume(target: Target, job: Job, *, progress: bool) -> None:
+    async with target.connect() as client:
+        tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
+        with Progress("consumed", enabled=progress) as counter:
+            if job.where is not None:
+                await write_found(client, job.where, tps, job.wants, job.offsets, job.limit, counter)
+            elif job.group is None:
+                await _read(client, job, tps, counter)
+            else:
+                await _read_in_group(client, job, job.group, tps, counter)
+
+
+async def _read(client: Client, job: Job, tps: Sequence[TopicPartition], counter: Progress) -> None:
+    async with client.consumer(auto_offset_reset="none") as consumer:
+        starts, stops = await find_bounds(consumer, tps, job.spec, until_end=job.until_end)
+        await consumer.assign(tps)
+        for tp, start in starts.items():
+            consumer.seek(tp, start)
+        reading = set(stops)
+
+        async def at_end() -> bool:
+            return bool(stops) and not await _still_reading(consumer, stops, reading)
+
+        await copy_records(client, consumer, job, stops, at_end, counter)
+
+
+async def _read_in_group(
+    client: Client, job: Job, group: bytes, tps: Sequence[TopicPartition], counter: Progress
+) -> None:
+    chosen = job.partitions is not None
+    made = group_consumer(client, tps, group, job.instance, job.spec, chosen=chosen, commit=job.commit)
+    async with until_sigterm(), made as consumer:
+        end = None
+        if job.until_end:
+            end = GroupEnd(consumer, await consumer.beginning_offsets(tps), await consumer.end_offsets(tps))
+
+        async def at_end() -> bool:
+            return end is not None and await end.is_reached()
+
+        # all that is handed out is written: it counts as done
+        await copy_records(client, consumer, job, {}, at_end, counter)
+
+
+async def find_partitions(
+    client: Client, topics: Sequence[str], numbers: list[int] | None, *, regex: bool, changing: bool = False
+) -> list[TopicPartition]:
+    """The partitions of topics, as `topics_asked` finds these. Raises `UnknownTopic`, `UnknownPartition`."""
+    if regex:
+        topics = await topics_asked(client, topics, regex=True, changing=changing)
+    found = []
+    for name, topic in (await client.admin.describe_topics(topics)).items():
+        there = sorted(part.partition for part in topic.partitions)
+        missing = sorted(set(numbers or ()) - set(there))
+        if missing:
+            raise UnknownPartition(f"{name} has the partitions 0 to {len(there) - 1}, not {missing[0]}")
+        found += [TopicPartition(name, number) for number in (there if numbers is None else numbers)]
+    return found
+
+
+async def copy_records(
+    client: Client,
+    consumer: Consumer,
+    job: Job,
+    stops: Mapping[TopicPartition, int],
+    at_end: Callable[[], Awaitable[bool]],
+    counter: Progress,
+) -> None:
+    """Write records until the count, or the end. Of partitions with a stop, only those before it."""
+    left = job.limit
+    while not await at_end():
+        try:
+            most = _BATCH if left is None else min(left, _BATCH)
+            found = await consumer.getmany(timeout_ms=_POLL_MS, max_records=most)
+        except (CorruptBatch, UnsupportedCodec) as error:
+            if not job.skip_corrupt:
+                raise type(error)(f"{error.message.partition(';')[0]}; --skip-corrupt goes on behind it") from None
+            for tp, offset in consumer.skip_corrupt().items():
+                note(f"flyq: warning: {error.message.partition(';')[0]}; {tp} goes on at offset {offset}")
+            continue
+        except (OffsetOutOfRange, UnknownTopicId) as error:  # deleted while it was read
+            raise type(error)(f"{error.message.partition(';')[0]}; start the command again", error.details) from None
+        for tp, records in found.items():
+            stop = stops.get(tp)
+            wanted = [r for r in records if (stop is None or r.offset < stop) and job.wants(r)][:left]
+            await job.offsets.learn(client, wanted)
+            sys.stdout.buffer.write(b"".join(map(job.offsets.write, wanted)))
+            counter.add(len(wanted), sum(len(record.value or b"") for record in wanted))
+            if left is not None:
+                left -= len(wanted)
+        sys.stdout.buffer.flush()
+        if left == 0:
+            return
+
+
+async def _still_reading(consumer: Consumer, stops: dict[TopicPartition, int], reading: set[TopicPartition]) -> bool:
+    """Pause partitions that are where they stop; False when all are."""
+    for tp in [tp for tp in reading if stops[tp] <= 0 or await consumer.position(tp) >= stops[tp]]:
+        reading.remove(tp)
+        consumer.pause(tp)
+    return bool(reading)

@@ -1,0 +1,106 @@
+"""`flyq consume -g`: reading as a member of a group, or (with -p) partitions of one's own choice in its name."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, cast
+
+import click
+
+from flyq.cli.consume.offset_spec import From, OffsetSpec
+from flyq.model.errors import UsageError
+from flyq.model.ids import TopicPartition
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.client.consumer.consumer import Consumer
+    from flyq.client.group.consumer import GroupConsumer
+
+_RESET = {From.STORED: None, From.START: "earliest", From.END: "latest"}
+
+
+def check_spec(spec: OffsetSpec) -> None:
+    """A group goes on where it stands. Raises `UsageError` for a start that says otherwise."""
+    if spec.kind not in _RESET:
+        raise UsageError(
+            "with -g, -o takes stored, or start or end for where nothing is committed; "
+            "flyq admin groups reset-offsets lets a group go on elsewhere"
+        )
+
+
+def group_consumer(
+    client: Client,
+    tps: Sequence[TopicPartition],
+    group: bytes,
+    instance: str | None,
+    spec: OffsetSpec,
+    *,
+    chosen: bool,
+    commit: bool,
+) -> Consumer:
+    """A member that shares the topics of `tps`; `chosen`: no member, it reads exactly these partitions."""
+    topics = [] if chosen else list(dict.fromkeys(tp.topic for tp in tps))
+    consumer = client.consumer(
+        *topics,
+        partitions=tps if chosen else (),
+        group_id=group,
+        group_instance_id=instance,
+        enable_auto_commit=commit,
+        auto_offset_reset=_RESET[spec.kind],
+    )
+    cast("GroupConsumer", consumer).stores_start_offsets = commit
+    return consumer
+
+
+@asynccontextmanager
+async def until_sigterm() -> AsyncIterator[None]:
+    """SIGTERM ends the block as Ctrl-C does: what is done is committed, and the group is left."""
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    told = False
+
+    def stop() -> None:
+        nonlocal told
+        told = True
+        if task is not None:
+            task.cancel()
+
+    loop.add_signal_handler(signal.SIGTERM, stop)
+    try:
+        yield
+    except asyncio.CancelledError:
+        if told:
+            raise click.Abort from None
+        raise
+    finally:
+        loop.remove_signal_handler(signal.SIGTERM)
+
+
+class GroupEnd:
+    """Is the whole group where the topics ended when the command began? What others read counts by what they have
+    committed."""
+
+    def __init__(self, consumer: Consumer, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]):
+        self._consumer = consumer
+        self._ends = {tp: end for tp, end in ends.items() if end > starts[tp]}
+
+    async def is_reached(self) -> bool:
+        """Asks only about what has not been there before."""
+        mine = self._consumer.assignment
+        await self._strike([tp for tp in self._ends if tp in mine])
+        others = [tp for tp in self._ends if tp not in mine]
+        if others:
+            for tp, at in (await self._consumer.committed(*others)).items():
+                if at is not None and at.offset >= self._ends[tp]:
+                    del self._ends[tp]
+        return not self._ends
+
+    async def _strike(self, mine: Iterable[TopicPartition]) -> None:
+        for tp in mine:
+            try:
+                if await self._consumer.position(tp) >= self._ends[tp]:
+                    del self._ends[tp]
+            except UsageError:
+                continue  # it has just gone to another member

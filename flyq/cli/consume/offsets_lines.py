@@ -1,0 +1,71 @@
+"""Records of `__consumer_offsets` for people: what was committed, instead of its CBOR."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from flyq.cli.common.group_names import id_text
+from flyq.cli.common.record_format import Formatter, formatter, record_document
+from flyq.cli.common.terminal import json_line
+from flyq.client.records import ConsumerRecord
+from flyq.groups.offset_records import OffsetRecord, decode_offset_record
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
+from flyq.model.errors import CorruptBatch
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+
+class OffsetsLines:
+    """With `-f value` a line is the committed offset, with `-f json` the record has it as `committed`; formats with
+    tokens have the bytes. Other topics' records are left as they are."""
+
+    def __init__(self, form: str, plain: Formatter, *, terminal: bool = False) -> None:
+        self._form = form
+        self._terminal = terminal
+        self._plain = plain
+        self._names: dict[int, str] = {}
+
+    async def learn(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
+        """Have the names of topics that these records speak of, and that are not known yet."""
+        found = [decoded(record) for record in records if record.topic == OFFSETS_TOPIC]
+        if any(offset is not None and offset.topic_id not in self._names for offset in found):
+            self._names |= {topic.topic_id: topic.name for topic in await client.admin.list_topics()}
+            for offset in found:
+                if offset is not None:
+                    self._names.setdefault(offset.topic_id, "")  # deleted: not asked for again
+
+    def write(self, record: ConsumerRecord) -> bytes:
+        """A record's line."""
+        if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
+            return self._plain(record)
+        offset = decoded(record)
+        shown = None if offset is None else committed_document(offset, self._names)
+        if self._form == "json":
+            return json_line(record_document(record) | {"committed": shown}, terminal=self._terminal)
+        return self._plain(record) if shown is None else json_line(shown, terminal=self._terminal)
+
+
+def output_lines(form: str) -> OffsetsLines:
+    """Lines for standard output, whatever it is now. Raises `UsageError` for a wrong `-f`."""
+    terminal = sys.stdout.isatty()
+    return OffsetsLines(form, formatter(form, terminal=terminal), terminal=terminal)
+
+
+def decoded(record: ConsumerRecord) -> OffsetRecord | None:
+    """None: a record of a newer FlyQ."""
+    try:
+        return decode_offset_record(record.key, record.value, record.offset)
+    except CorruptBatch:
+        return None
+
+
+def committed_document(offset: OffsetRecord, names: Mapping[int, str]) -> dict[str, Any]:
+    """`offset` null: it was taken away. `topic` null: it is deleted."""
+    shown = offset.as_dict(names.get(offset.topic_id) or None)
+    shown["group"] = id_text(offset.group)
+    if offset.entry is not None:
+        shown["metadata"] = id_text(offset.entry.metadata)
+    return shown

@@ -1,0 +1,122 @@
+"""`flyq tail`: the last records of topics, in the order of their times, and with -f those that come."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from flyq.cli.common.input import argument_bytes
+from flyq.cli.common.options import headers_option, key_option, parse_numbers, regex_option, target_options
+from flyq.cli.common.progress import Progress
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.consume.command import FORMAT_HELP, Job, copy_records, find_partitions
+from flyq.cli.consume.offset_spec import parse_offset_spec
+from flyq.cli.consume.offsets_lines import output_lines
+from flyq.cli.produce.record_lines import parse_header
+from flyq.cli.root import EXIT_CODES
+from flyq.client.records import ConsumerRecord
+from flyq.model.ids import TopicPartition
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.client.consumer.consumer import Consumer
+
+MOST_LINES = 1_000_000
+"""They are held in memory: they are read newest first, and written oldest first."""
+
+
+@click.command(epilog=EXIT_CODES)
+@click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
+@click.option(
+    "-n", "--lines", type=click.IntRange(0, MOST_LINES), default=10, show_default=True, help="So many records in all."
+)
+@click.option("-f", "--follow", is_flag=True, help="Go on with the records that come, until Ctrl-C.")
+@click.option("-p", "--partitions", metavar="P,...", help="Only these partitions.")
+@click.option("--record-format", default="value", show_default=True, metavar="FORMAT", help=FORMAT_HELP)
+@key_option
+@headers_option
+@regex_option
+@target_options
+def tail(
+    target: Target,
+    topics: tuple[str, ...],
+    lines: int,
+    follow: bool,
+    partitions: str | None,
+    record_format: str,
+    key: str | None,
+    headers: tuple[str, ...],
+    regex: bool,
+) -> None:
+    """Print the last records of TOPICs, the newest at the end.
+
+    They are the newest of all partitions together: within a partition by offset, between them by timestamp. flyq
+    consume -o -N is for the last N of each partition.
+    """
+    job = Job(
+        topics,
+        regex,
+        parse_numbers(partitions),
+        parse_offset_spec("end", 0),
+        until_end=False,
+        limit=None,
+        key=None if key is None else argument_bytes(key),
+        headers=[parse_header(text) for text in headers],
+        skip_corrupt=False,
+        offsets=output_lines(record_format),
+    )
+    run_async(_tail(target, job, lines, follow=follow))
+
+
+async def _tail(target: Target, job: Job, lines: int, *, follow: bool) -> None:
+    async with target.connect() as client, client.consumer(auto_offset_reset="none") as consumer:
+        tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
+        await consumer.assign(tps)
+        positions = await consumer.end_offsets(tps)
+        newest = await _newest(consumer, job, lines, tps)
+        await _write(client, job, newest[::-1])
+        if follow:
+            await _follow(client, consumer, job, positions, newest)
+
+
+async def _newest(consumer: Consumer, job: Job, lines: int, tps: Sequence[TopicPartition]) -> list[ConsumerRecord]:
+    """So many of those that are wanted, newest first, however far back they are."""
+    filtered = job.key is not None or bool(job.headers)
+    found: list[ConsumerRecord] = []
+    async for record in consumer.backwards(sys.maxsize if filtered and lines else lines, *tps):
+        if job.wants(record):
+            found.append(record)
+            if len(found) == lines:
+                break
+    return found
+
+
+async def _write(client: Client, job: Job, records: Sequence[ConsumerRecord]) -> None:
+    await job.offsets.learn(client, records)
+    sys.stdout.buffer.write(b"".join(map(job.offsets.write, records)))
+    sys.stdout.buffer.flush()
+
+
+async def _follow(
+    client: Client,
+    consumer: Consumer,
+    job: Job,
+    positions: dict[TopicPartition, int],
+    written: Sequence[ConsumerRecord],
+) -> None:
+    """From where the partitions ended before they were read backwards, or behind what was written of what came since:
+    of each partition that is its newest."""
+    for record in written:
+        tp = TopicPartition(record.topic, record.partition)
+        positions[tp] = max(positions[tp], record.offset + 1)
+    for tp, offset in positions.items():
+        consumer.seek(tp, offset)
+
+    async def never() -> bool:
+        return False
+
+    with Progress("consumed", enabled=False) as counter:
+        await copy_records(client, consumer, job, {}, never, counter)

@@ -1,0 +1,94 @@
+"""`flyq consume --where`: which field of an index, and which value of it."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, NamedTuple
+
+from flyq.cli.common.input import argument_bytes
+from flyq.cli.common.progress import Progress
+from flyq.cli.consume.offsets_lines import OffsetsLines
+from flyq.model.errors import ConfigError, UsageError
+from flyq.model.index_fields import parse_index_field
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from flyq.client.api import Client
+    from flyq.client.records import ConsumerRecord
+    from flyq.model.ids import TopicPartition
+
+_AT_ONCE = 500
+
+
+OLDEST, NEWEST = "oldest", "newest"
+ORDERS = (OLDEST, NEWEST)
+
+
+class Where(NamedTuple):
+    """A field as `index.secondary` names it, and the value, or what values begin with."""
+
+    field: str
+    value: bytes
+    prefix: bool
+    newest_first: bool = False
+
+
+def parse_where(text: str) -> Where:
+    """`key=V`, `header.NAME=V`, `json.PATH=V`, `cbor.PATH=V`; a `*` at the end: values that begin with V (`\\*` is the
+    character). Raises `UsageError`."""
+    name, equals, value = text.partition("=")
+    kind, dot, rest = name.partition(".")
+    try:
+        if not equals:
+            raise ConfigError("there is no =")
+        field = parse_index_field(f"{kind}:{rest}" if dot else kind).text
+    except ConfigError as error:
+        raise UsageError(
+            f"--where is key=V, header.NAME=V, json.PATH=V or cbor.PATH=V, not {text[:100]!r}: {error.message}"
+        ) from None
+    if value.endswith("\\*"):
+        return Where(field, argument_bytes(value[:-2] + "*"), prefix=False)
+    if value.endswith("*"):
+        return Where(field, argument_bytes(value[:-1]), prefix=True)
+    return Where(field, argument_bytes(value), prefix=False)
+
+
+async def write_found(
+    client: Client,
+    where: Where,
+    tps: Sequence[TopicPartition],
+    wants: Callable[[ConsumerRecord], bool],
+    lines: OffsetsLines,
+    limit: int | None,
+    counter: Progress,
+) -> None:
+    """Write what is found, in the order asked, topic after topic, until the limit."""
+    left = limit
+    for topic in dict.fromkeys(tp.topic for tp in tps):
+        numbers = [tp.partition for tp in tps if tp.topic == topic]
+        some: list[ConsumerRecord] = []
+        found = client.lookup(
+            topic, where.field, where.value, prefix=where.prefix, newest_first=where.newest_first, partitions=numbers
+        )
+        async for record in found:
+            if left is not None and left <= len(some):
+                break
+            if wants(record):
+                some.append(record)
+            if len(some) == _AT_ONCE:
+                left = await _write(client, lines, some, left, counter)
+                some = []
+        left = await _write(client, lines, some, left, counter)
+        if left == 0:
+            return
+
+
+async def _write(
+    client: Client, lines: OffsetsLines, records: Sequence[ConsumerRecord], left: int | None, counter: Progress
+) -> int | None:
+    await lines.learn(client, records)
+    sys.stdout.buffer.write(b"".join(map(lines.write, records)))
+    sys.stdout.buffer.flush()
+    counter.add(len(records), sum(len(record.value or b"") for record in records))
+    return None if left is None else left - len(records)

@@ -1,0 +1,203 @@
+"""`make demo`: the Python standard library through a cluster that loses brokers, and back, compared file by file.
+
+Three brokers run on this machine. Every line of every `.py` file becomes one record of a topic of six partitions with
+three replicas each, sent with acks=all; a consumer reads all of them back, each file is rebuilt from its records and
+compared by SHA-256. In the middle of each half the leader of a partition is killed (-9) and started again: nothing may
+be lost, come twice or come out of order, and it is told how long partitions were without service.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import sysconfig
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from flyq.cli.common.exit_codes import FAILED, INTERRUPTED, OK
+from flyq.cli.common.progress import Progress
+from flyq.cli.common.runtime import loop_factory, quiet_client
+from flyq.cli.demo.cluster import DemoCluster
+from flyq.cli.demo.files import Rebuilt, SourceFile, messages_of, source_files
+from flyq.cli.demo.outage import Kill, say
+from flyq.cli.local_cluster import LocalCluster
+from flyq.host.clock import SystemClock
+from flyq.host.temporary import temporary_folder
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import KIB, MIB
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.client.producer.producer import Producer
+
+TOPIC = "standard-library"
+PARTITIONS = 6
+REPLICAS = 3
+LEAST_FILES = 500
+KILL_AT = 0.35
+"""Share of the work, sent or read, after which a leader is killed."""
+KILL_BEFORE = 0.6
+"""Where the work waits for that, so that it falls into its middle on any machine."""
+_SILENCE_SECONDS = 30
+_DELIVERY_MS = 60_000
+_LINES_BETWEEN_NOTES = 200_000
+_FILES_AT_ONCE = 32
+_TERMINATED = 143
+_SIGNALS = {signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)}
+
+
+async def produce(client: Client, files: Sequence[SourceFile], progress: Progress, kill: Kill) -> int:
+    """Send every line of every file; returns the number of records once all are acknowledged. One call a file keeps
+    its lines in order; several files are on their way at once."""
+    waiting = iter(files)
+    size = sum(len(file.data) for file in files)
+    noted = 0
+
+    async def send_files(producer: Producer) -> None:
+        nonlocal noted
+        for file in waiting:
+            messages = messages_of(file)
+            partitions = set()
+            for result in await producer.send_many(TOPIC, messages):
+                if isinstance(result, FlyqError):
+                    raise result
+                partitions.add(result.partition)
+            for partition in partitions:  # the one of the file's key
+                kill.outage.served(partition)
+            progress.add(len(messages), len(file.data))
+            if progress.size >= size * KILL_AT:
+                kill.begin({})
+            if progress.size >= size * KILL_BEFORE:
+                await kill.struck()
+            if progress.records - noted >= _LINES_BETWEEN_NOTES:
+                noted = progress.records
+                note(f"  sent {noted:,} records")
+
+    async with client.producer(acks="all", delivery_timeout_ms=_DELIVERY_MS) as producer:
+        await asyncio.gather(*(send_files(producer) for _ in range(_FILES_AT_ONCE)))
+    return progress.records
+
+
+async def consume(client: Client, count: int, progress: Progress, kill: Kill) -> Rebuilt:
+    """Read the topic to its end, which must come after `count` records. Little is fetched ahead, so that a dead leader
+    is missed at once."""
+    rebuilt = Rebuilt()
+    tps = [TopicPartition(TOPIC, number) for number in range(PARTITIONS)]
+    async with client.consumer(
+        TOPIC, auto_offset_reset="earliest", prefetch_bytes=2 * MIB, max_partition_fetch_bytes=256 * KIB
+    ) as consumer:
+        ends = await consumer.end_offsets(tps)
+        noted = 0
+        while left := {tp: ends[tp] - at for tp in tps if (at := await consumer.position(tp)) < ends[tp]}:
+            if progress.records >= count * KILL_AT:
+                kill.begin({tp.partition: size for tp, size in left.items()})
+            if progress.records >= count * KILL_BEFORE:
+                await kill.struck()
+            found = await consumer.getmany(timeout_ms=_SILENCE_SECONDS * 1000)
+            if not found:
+                raise FlyqError(f"nothing came for {_SILENCE_SECONDS} s; {progress.records:,} of {count:,} records did")
+            for tp, records in found.items():
+                kill.outage.served(tp.partition)
+                for record in records:
+                    rebuilt.add(record)
+                progress.add(len(records), sum(len(record.value or b"") for record in records))
+            if progress.records - noted >= _LINES_BETWEEN_NOTES:
+                noted = progress.records
+                note(f"  read {noted:,} of {count:,} records")
+    return rebuilt
+
+
+def note(text: str) -> None:
+    """A line of progress where no bar is drawn."""
+    if not sys.stderr.isatty():
+        print(text, flush=True)
+
+
+async def there_and_back(cluster: DemoCluster, files: Sequence[SourceFile]) -> int:
+    """With a kill each way. Returns the exit code; the last line that is printed is the demo's."""
+    async with cluster.connect("demo") as client:
+        await client.admin.create_topics({TOPIC: {"num_partitions": PARTITIONS, "replication_factor": REPLICAS}})
+        async with Kill(cluster, TOPIC, "producing") as first:
+            with Progress("sent", total=None) as sending:
+                count = await produce(client, files, sending, first)
+                sent = sending.rates()
+            say(f"produced {count:,} records into {PARTITIONS} partitions of {REPLICAS} replicas each: {sent}")
+        async with Kill(cluster, TOPIC, "consuming", spare=[first.broker_id]) as second:
+            with Progress("read", total=count) as reading:
+                rebuilt = await consume(client, count, reading, second)
+                read = reading.rates()
+            say(f"consumed {reading.records:,} records: {read}")
+    for kill in (first, second):
+        say(kill.verdict())
+    return judge(files, rebuilt, count, reading.records)
+
+
+def judge(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) -> int:
+    """Say what came of it; returns the exit code."""
+    mismatches, missing = rebuilt.mismatches(files), rebuilt.missing(files)
+    say(f"records missing: {missing}, duplicates: {rebuilt.duplicates}, out of order: {rebuilt.out_of_order}")
+    for name in mismatches[:20]:
+        say(f"not the same: {os.fsdecode(name)}")
+    if read != sent:
+        say(f"{sent:,} records were sent, {read:,} came back")
+    elif not mismatches:
+        say("every file came back byte for byte (SHA-256)")
+    say(f"demo: {len(files)} files, {sent} records, {len(mismatches)} mismatches")
+    whole = read == sent and not mismatches and not missing
+    return OK if whole and len(files) >= LEAST_FILES else FAILED
+
+
+async def run(root: str) -> int:
+    """The demo; returns its exit code. Raises `FlyqError`, after the ends of the brokers' logs were shown."""
+    quiet_client()
+    files = list(source_files(root))
+    size = sum(len(file.data) for file in files)
+    say(f"{len(files):,} files, {size / 1e6:,.1f} MB of Python below {root}")
+    clock = SystemClock()
+    began = clock.monotonic()
+    with temporary_folder("flyq-demo-") as folder:
+        cluster = LocalCluster(folder, REPLICAS)
+        try:
+            async with cluster:
+                say(f"{REPLICAS} brokers serve at {cluster.bootstrap} after {clock.monotonic() - began:.1f} s")
+                code = await cluster.guard(there_and_back(cluster, files))
+        except FlyqError:
+            print(cluster.words(), file=sys.stderr)
+            raise
+        if code:
+            print(cluster.words(), file=sys.stderr)
+    return code
+
+
+async def _until_signal(root: str) -> int:
+    """`run`, that SIGTERM and a closed terminal end in order, as Ctrl-C does."""
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None
+    for number in _SIGNALS:
+        loop.add_signal_handler(number, task.cancel)
+    try:
+        return await run(root)
+    finally:
+        for number in _SIGNALS:  # a loop that is closed may leave its handlers behind
+            loop.remove_signal_handler(number)
+
+
+def main() -> int:
+    """Run on this machine's standard library."""
+    try:
+        with asyncio.Runner(loop_factory=loop_factory()) as runner:
+            return runner.run(_until_signal(sysconfig.get_path("stdlib")))
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    except asyncio.CancelledError:
+        return _TERMINATED
+    except FlyqError as error:
+        print(f"demo: error: {error.message}", file=sys.stderr)
+        return FAILED
+
+
+if __name__ == "__main__":
+    sys.exit(main())

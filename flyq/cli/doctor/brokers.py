@@ -1,0 +1,204 @@
+"""What `flyq doctor` finds at addresses and brokers: pure judgements over the facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flyq.broker.monitoring.health import LOW_DISK
+from flyq.cli.common.durations import short_seconds
+from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
+from flyq.model import reasons as codes
+from flyq.model.units import format_size
+from flyq.protocol.messages.broker import DescribeBrokerResponse
+
+SHORT_DISK = 0.15
+SLOW_FSYNC_US = 250_000
+LATE_LOOP_US = 50_000
+ENOUGH = 100
+"""Of fewer than that the worst one is no rule: the start of a broker for one."""
+OPEN_FILES_SHARE = 0.8
+CLOCK_MS, CLOCK_FAR_MS = 1_000, 30_000
+CERTIFICATE_DAYS = 30
+DAY_MS = 86_400_000
+IN_MEMORY = ("tmpfs", "ramfs")
+REMOTE = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p")
+
+
+def bootstrap(facts: Facts) -> Iterator[Finding]:
+    """Who answers at the addresses that were given."""
+    answered = [one for one in facts.bootstrap if one.broker_id is not None]
+    for one in facts.bootstrap:
+        what = f"bootstrap {one.address}"
+        if one.broker_id is not None:
+            seen = f"broker {one.broker_id} of cluster {one.cluster_id} answers in {one.took_ms:g} ms"
+            yield Finding(OK, codes.BOOTSTRAP_UNREACHABLE, what, seen)
+        elif one.error_name == "NotUpgraded":
+            advice = (
+                "give the port that clients use (listen.port, 7171 by default) and a host name that the broker allows"
+            )
+            yield Finding(ERROR, codes.NOT_FLYQ, what, one.error, advice)
+        else:
+            advice = "start the broker, or correct the address; see that no firewall is in between"
+            severity = WARNING if answered else ERROR
+            yield Finding(severity, codes.BOOTSTRAP_UNREACHABLE, what, one.error, advice)
+
+
+def advertised(facts: Facts) -> Iterator[Finding]:
+    """Can clients here reach each broker where it says that it is?"""
+    for one in facts.advertised:
+        what = f"broker {one.expected} at {one.address}"
+        if one.broker_id == one.expected:
+            yield Finding(OK, codes.ADVERTISED_UNREACHABLE, what, f"reachable from here, in {one.took_ms:g} ms")
+            continue
+        seen = one.error or f"broker {one.broker_id} answers there"
+        advice = "start it; if it runs, set listen.advertise there to an address that clients reach"
+        if one.broker_id is not None:
+            advice = "two brokers advertise the same address: correct listen.advertise"
+        yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, what, seen, advice)
+
+
+def cluster_ids(facts: Facts) -> Iterator[Finding]:
+    """All that answered are of one cluster."""
+    found: dict[str, list[str]] = {}
+    for one in (*facts.bootstrap, *facts.advertised):
+        if one.broker_id is not None:
+            found.setdefault(one.cluster_id, []).append(one.address)
+    if len(found) > 1:
+        seen = "; ".join(f"{cluster}: {some(addresses)}" for cluster, addresses in found.items())
+        advice = "these are different clusters: take the addresses of one"
+        yield Finding(ERROR, codes.CLUSTER_ID, "cluster id", seen, advice)
+    elif found:
+        yield Finding(OK, codes.CLUSTER_ID, "cluster id", f"{next(iter(found))} everywhere")
+
+
+def versions(facts: Facts) -> Iterator[Finding]:
+    """The same program on all brokers, and what the cluster could do with it."""
+    found: dict[str, list[str]] = {}
+    for one in _by_broker(facts).values():
+        found.setdefault(one.version, []).append(str(one.broker_id))
+    if len(found) > 1:
+        seen = "; ".join(f"{version}: {some(sorted(brokers))}" for version, brokers in sorted(found.items()))
+        advice = "finish the upgrade: the same version on all brokers"
+        yield Finding(WARNING, codes.VERSIONS, "versions of brokers", seen, advice)
+    elif found:
+        version = next(iter(found))
+        if version != facts.version:
+            seen = f"brokers are {version}, this command is {facts.version}"
+            yield Finding(INFO, codes.VERSIONS, "versions", seen, "use the command of the same version")
+        else:
+            yield Finding(OK, codes.VERSIONS, "versions", f"{version} everywhere")
+    if facts.cluster is not None and facts.cluster.brokers:
+        levels = {broker.broker_id: broker.level for broker in facts.cluster.brokers}
+        most, now = max(levels.values()), facts.cluster.feature_level
+        if behind := sorted(str(broker_id) for broker_id, level in levels.items() if level < most):
+            seen = f"the cluster is at {now}; brokers know levels up to {most}, but not {some(behind)}"
+            advice = "start the newer version there too: until then what needs the level is refused"
+            yield Finding(INFO, codes.FEATURE_LEVEL, "feature level", seen, advice)
+        else:
+            yield Finding(OK, codes.FEATURE_LEVEL, "feature level", f"{now}; all brokers know levels up to {most}")
+
+
+def _by_broker(facts: Facts) -> dict[int, Probe]:
+    return {one.broker_id: one for one in (*facts.bootstrap, *facts.advertised) if one.broker_id is not None}
+
+
+def brokers(facts: Facts) -> Iterator[Finding]:
+    """What each broker tells of itself."""
+    fenced = {broker.broker_id for broker in facts.cluster.brokers if broker.fenced} if facts.cluster else set()
+    for number in sorted(fenced):
+        seen = "it is fenced: its heartbeats do not arrive, it leads nothing"
+        advice = "start it, or look into its log why it cannot reach the others"
+        yield Finding(ERROR, codes.BROKER_FENCED, f"broker {number}", seen, advice)
+    for number, broker in sorted(facts.brokers.items()):
+        what = f"broker {number}"
+        if broker.about is None:
+            if broker.error_name == "UnknownApi":
+                advice = "update it to this version"
+                yield Finding(INFO, codes.NOT_TOLD, what, "it is older and tells nothing of itself", advice)
+            else:
+                advice = "see whether its process runs, and its log"
+                yield Finding(ERROR, codes.BROKER_UNREACHABLE, what, broker.error, advice)
+            continue
+        wrong = [finding for check in _CHECKS for finding in check(what, broker, broker.about, facts.now_ms)]
+        yield from wrong
+        if not wrong:
+            about = broker.about
+            yield Finding(OK, codes.BROKER_UNREACHABLE, what, _summary(about))
+
+
+def _summary(about: DescribeBrokerResponse) -> str:
+    fsync = f"fsync p99 {about.fsync.p99_us / 1000:g} ms" if about.fsync.count else "nothing flushed yet"
+    return (
+        f"{about.filesystem or 'disk'} {format_size(about.disk_free)} free, {fsync}, "
+        f"loop lag p99 {about.loop_lag.p99_us / 1000:g} ms, {about.open_files} of {about.open_files_limit} files open"
+    )
+
+
+def _own_reasons(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    for reason in about.reasons:
+        yield Finding(ERROR, reason.code, what, reason.text, "see the runbook")
+
+
+def _clock(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    off = abs(broker.ahead_ms) - broker.unsure_ms
+    if about.wall_ms >= 0 and off > CLOCK_MS:
+        way = "ahead of" if broker.ahead_ms > 0 else "behind"
+        seen = f"its clock is {short_seconds(abs(broker.ahead_ms) / 1000)} {way} this machine's"
+        advice = "let both follow a time server: timestamps, retention and certificates depend on it"
+        yield Finding(ERROR if off > CLOCK_FAR_MS else WARNING, codes.CLOCK, what, seen, advice)
+
+
+def _disk(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    if about.disk_total > 0 and LOW_DISK * about.disk_total <= about.disk_free < SHORT_DISK * about.disk_total:
+        seen = (
+            f"{format_size(about.disk_free)} of {format_size(about.disk_total)} are free"  # with less it says so itself
+        )
+        advice = "shorten retention, delete topics, or give it a larger disk"
+        yield Finding(WARNING, codes.DISK_FULL, what, seen, advice)
+    if about.filesystem in IN_MEMORY:
+        seen = f"its data folder is on {about.filesystem}: nothing of it survives the machine"
+        yield Finding(WARNING, codes.FILESYSTEM, what, seen, "move broker.data_dir to a disk")
+    elif about.filesystem in REMOTE:
+        seen = f"its data folder is on {about.filesystem}: flushes may mean less there than on a local disk"
+        yield Finding(WARNING, codes.FILESYSTEM, what, seen, "use a local disk with ext4 or xfs")
+
+
+def _fsync(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    if about.fsync.count >= ENOUGH and about.fsync.p99_us > SLOW_FSYNC_US:
+        seen = f"1 of 100 flushes takes more than {SLOW_FSYNC_US // 1000} ms (p50 {about.fsync.p50_us / 1000:g} ms)"
+        advice = "acks=all waits for these: a faster disk, or fewer programs on it"
+        yield Finding(WARNING, codes.SLOW_FSYNC, what, seen, advice)
+    if about.loop_lag.count >= ENOUGH and about.loop_lag.p99_us > LATE_LOOP_US:
+        seen = f"1 of 100 timers ran more than {LATE_LOOP_US // 1000} ms late: the broker has too little CPU"
+        advice = "see what else runs there; more brokers, or a faster machine"
+        yield Finding(WARNING, codes.LOOP_LAG, what, seen, advice)
+
+
+def _files(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    limit = about.open_files_limit
+    if limit > 0 and about.open_files > OPEN_FILES_SHARE * limit:
+        seen = f"{about.open_files} of at most {limit} files are open"
+        advice = "raise the limit (LimitNOFILE of the unit, ulimit -n), or lower storage.open_segment_files"
+        yield Finding(WARNING, codes.OPEN_FILES, what, seen, advice)
+
+
+def _certificates(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, now_ms: int) -> Iterator[Finding]:
+    for problem in dict.fromkeys(certificate.problem for certificate in about.certificates if certificate.problem):
+        advice = (
+            "replace the files before restarting the broker, and verify them with flyq config check (docs/deploy.md)"
+        )
+        yield Finding(ERROR, codes.CERTIFICATE, what, problem, advice)
+    for certificate in about.certificates:
+        left = certificate.expires_ms - now_ms
+        if left < CERTIFICATE_DAYS * DAY_MS:
+            when = f"ends in {max(0, left) // DAY_MS} days" if left > 0 else "has expired"
+            advice = "make a new one and restart the broker, one broker after the other (docs/deploy.md)"
+            severity = WARNING if left > 0 else ERROR
+            yield Finding(severity, codes.CERTIFICATE, what, f"its {certificate.use} certificate {when}", advice)
+    if about.exposed:
+        seen = "clients of other machines reach it in plain text"
+        yield Finding(WARNING, codes.PLAIN_TEXT, what, seen, "listen on loopback, or only in a network that is trusted")
+
+
+_CHECKS = (_own_reasons, _clock, _disk, _fsync, _files, _certificates)

@@ -1,0 +1,92 @@
+"""`flyq doctor --bundle`: what was asked, as a zip for whoever is to help. No records, keys, passwords, or what groups
+committed; bounded in size.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import zipfile
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from flyq.cli.doctor.facts import Facts
+from flyq.cli.doctor.finding import Finding
+from flyq.model.times import format_time_ms
+
+MOST_OF_A_FILE = 4 * 1024 * 1024
+MOST_IN_ALL = 32 * 1024 * 1024
+_CUT = "\n... cut here: it was larger than the bundle takes\n"
+
+
+def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
+    """Name to content."""
+    whole: Any = msgspec.to_builtins(facts, str_keys=True, builtin_types=(bytes,))
+    found = {
+        "README.txt": (
+            f"flyq doctor {facts.version}, {format_time_ms(facts.now_ms)}\n"
+            "What a cluster told of itself, and what was found (findings.json; docs/runbook.md has an entry for each\n"
+            "code). It holds names of topics and groups, addresses and settings; no records, keys or passwords.\n"
+        ),
+        "findings.json": _json([finding.row() for finding in findings]),
+        "addresses.json": _json({"bootstrap": whole["bootstrap"], "advertised": whole["advertised"]}),
+        "cluster.json": _json(whole["cluster"]),
+        "brokers.json": _json(whole["brokers"]),
+        "raft.json": _json(whole["raft"]),
+        "partitions.json": _json(whole["partitions"]),
+        "topics.json": _json(whole["topics"]),
+        "configs.json": _json(whole["cluster_configs"]),
+        "groups.json": _json(whole["groups"]),
+        "compaction.json": _json([{"broker": broker, **info} for broker, info in whole["compaction"]]),
+        "indexes.json": _json([{"broker": broker, **info} for broker, info in whole["indexes"]]),
+        "health.json": _json(_health(facts)),
+        "versions.json": _json(_versions(facts)),
+        "not_told.json": _json(whole["not_told"]),
+    }
+    return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}
+
+
+def _health(facts: Facts) -> dict[str, Any]:
+    return {
+        str(number): (
+            {"error": broker.error}
+            if broker.about is None
+            else {"reasons": [{"code": reason.code, "text": reason.text} for reason in broker.about.reasons]}
+        )
+        for number, broker in facts.brokers.items()
+    }
+
+
+def _versions(facts: Facts) -> dict[str, Any]:
+    brokers = {
+        str(number): {"version": broker.about.version, "python": broker.about.python, "loop": broker.about.event_loop}
+        for number, broker in facts.brokers.items()
+        if broker.about is not None
+    }
+    return {"doctor": facts.version, "brokers": brokers}
+
+
+def _json(value: Any) -> str:
+    return json.dumps(value, indent=1, default=lambda raw: raw.decode("utf-8", "backslashreplace")) + "\n"
+
+
+def pack(contents: Mapping[str, str]) -> bytes:
+    """The zip. A file that is too large is cut, and says so; what finds no room any more is left out, and named in
+    LEFT_OUT.txt."""
+    out, room = io.BytesIO(), MOST_IN_ALL
+    left_out: list[str] = []
+    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, text in contents.items():
+            data = text.encode("utf-8", "replace")
+            if len(data) > MOST_OF_A_FILE:
+                data = data[: MOST_OF_A_FILE - len(_CUT)] + _CUT.encode()
+            if len(data) > room:
+                left_out.append(name)
+                continue
+            room -= len(data)
+            archive.writestr(name, data)
+        if left_out:
+            archive.writestr("LEFT_OUT.txt", "\n".join(left_out) + "\n")
+    return out.getvalue()

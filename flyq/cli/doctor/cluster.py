@@ -1,0 +1,187 @@
+"""What `flyq doctor` finds in consensus, partitions, groups and configurations: pure judgements over the facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from flyq.cli.common.durations import short_seconds
+from flyq.cli.doctor.facts import Facts
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
+from flyq.model import reasons as codes
+from flyq.protocol.messages.core import TopicDescription
+
+RAFT_BEHIND = 10_000
+"""Entries; a follower that is in order lacks a few."""
+GROUP_LATE_SECONDS = 300
+"""So long ago the record was written that a group has to read next; the alert FlyqGroupLate has the same."""
+INDEX_STALE_SECONDS = 600
+"""Indexes are built in the background; the alert FlyqIndexStale has the same."""
+_SEVERITY: Mapping[str, str] = {codes.UNDER_REPLICATED: WARNING, codes.FOLLOWER_LAG: WARNING}
+_ADVICE: Mapping[str, str] = {
+    codes.OFFLINE: "look into that broker's log: damaged or no room on its disk",
+    codes.LEADERLESS: "start the brokers that have an eligible copy; flyq admin partitions describe names them",
+    codes.UNDER_MIN_ISR: "start the brokers that are missing: acks=all is refused until then",
+    codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
+    codes.FOLLOWER_LAG: "see disk and network of the follower: it is about to fall out of sync",
+}
+
+
+def raft(facts: Facts) -> Iterator[Finding]:
+    """Does a majority agree, and do all follow?"""
+    if facts.cluster is None:
+        return
+    voters = sorted({voter.node_id for told in facts.raft.values() for voter in told.voters})
+    leaders = sorted(node for node, told in facts.raft.items() if told.role == "leader" and told.has_lease)
+    if facts.cluster.controller is None or not leaders:
+        seen = "no broker leads the metadata: nothing can be changed, no leader can be elected"
+        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", seen, "start brokers until a majority runs")
+    silent = [voter for voter in voters if voter not in facts.raft]
+    if silent:
+        left = len(voters) - len(silent)
+        spare = left - (len(voters) // 2 + 1)
+        brokers = f"broker{'s' if len(silent) > 1 else ''} {', '.join(map(str, silent))}"
+        names = f"{brokers} (of {len(voters)} voters) cannot be asked"
+        if spare < 0:
+            yield Finding(ERROR, codes.QUORUM, "raft", f"{names}: fewer than a majority are left", "start them")
+        else:
+            more = "none more may go" if spare == 0 else f"{spare} more may go"
+            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{names}: {more}", "start them")
+    newest = max((told.commit for told in facts.raft.values()), default=0)
+    for node, told in sorted(facts.raft.items()):
+        if newest - told.applied > RAFT_BEHIND:
+            seen = f"it has applied {told.applied:,} of {newest:,} metadata commands"
+            advice = "wait, if it has just been started; else see its disk and CPU"
+            yield Finding(WARNING, codes.RAFT_BEHIND, f"broker {node}", seen, advice)
+        if told.writer_stalled:
+            seen = "its disk does not take the metadata's journal: it cannot vote"
+            yield Finding(ERROR, codes.WRITER_STALLED, f"broker {node}", seen, "see the disk of that broker")
+    if leaders and not silent:
+        seen = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters answer"
+        yield Finding(OK, codes.QUORUM, "raft", seen)
+
+
+def partitions(facts: Facts) -> Iterator[Finding]:
+    """One for each kind of problem."""
+    found: dict[str, list[str]] = {}
+    reasons: dict[str, str] = {}
+    for state in facts.partitions:
+        for problem in state.problems:
+            found.setdefault(problem.kind, []).append(f"{state.topic}-{state.partition}")
+            reasons.setdefault(problem.kind, problem.reason)
+    for kind, names in found.items():
+        code = kind if kind in codes.CODES else codes.NOT_TOLD
+        seen = f"{some(names)}: {reasons[kind]}"
+        what = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
+        yield Finding(_SEVERITY.get(kind, ERROR), code, what, seen, _ADVICE.get(kind, "see the runbook"))
+    cluster = facts.cluster
+    if found or cluster is None or "partitions" in facts.not_told:
+        return
+    if cluster.controller is not None:  # else nobody knows what has become of them
+        seen = f"{cluster.partitions} have a leader and all their replicas"
+        yield Finding(OK, codes.UNDER_REPLICATED, "partitions", seen)
+
+
+def groups(facts: Facts) -> Iterator[Finding]:
+    """Has each a coordinator that lives?"""
+    if facts.cluster is None or "groups" in facts.not_told:
+        return
+    live = {broker.broker_id for broker in facts.cluster.brokers if not broker.fenced}
+    orphans = [_text(group.group) for group in facts.groups if group.coordinator not in live]
+    if orphans:
+        advice = "a coordinator is elected within seconds; if not, see what is wrong with raft and the brokers"
+        yield Finding(ERROR, codes.COORDINATOR, f"{len(orphans)} groups", f"{some(orphans)}: no coordinator", advice)
+    elif facts.groups:
+        yield Finding(OK, codes.COORDINATOR, "groups", f"{len(facts.groups)} have a coordinator")
+
+
+def _text(group: bytes) -> str:
+    return group.decode("utf-8", "backslashreplace")
+
+
+def group_lag(facts: Facts) -> Iterator[Finding]:
+    """Groups that are far behind, each with the partition where it is worst."""
+    late: dict[bytes, tuple[float, str]] = {}
+    for at in facts.behind:
+        if at.seconds is not None and at.seconds > GROUP_LATE_SECONDS:
+            seen = f"{_text(at.group)} {short_seconds(at.seconds)} in {at.topic}-{at.partition} ({at.lag:,} records)"
+            late[at.group] = max(late.get(at.group, (0.0, "")), (at.seconds, seen))
+    if late:
+        seen = "behind by " + some([seen for _, seen in sorted(late.values(), reverse=True)])
+        advice = "flyq admin groups describe shows who works on it: start consumers, or delete a group nobody needs"
+        yield Finding(WARNING, codes.CONSUMER_LAG, f"{len(late)} group{'s' if len(late) > 1 else ''}", seen, advice)
+
+
+def indexes(facts: Facts) -> Iterator[Finding]:
+    """Indexes that are damaged, missing or of another strategy: building them takes its time, but not for ever."""
+    lasting: list[str] = []
+    building: list[str] = []
+    for broker, index in facts.indexes:
+        why = index.gaps[0].reason if index.gaps else "not all is indexed"
+        seen = f"{index.kind} of {index.topic}-{index.partition} on broker {broker} ({why})"
+        if index.stale_ms > INDEX_STALE_SECONDS * 1000:
+            lasting.append(seen)
+        elif index.rebuilding:
+            building.append(seen)
+    if lasting:
+        advice = (
+            "see that broker's CPU and disk; flyq admin indexes describe says what is missing, rebuild makes it anew"
+        )
+        seen = f"not complete for {INDEX_STALE_SECONDS // 60} minutes: {some(lasting)}"
+        yield Finding(WARNING, codes.INDEX_STALE, _count(lasting), seen, advice)
+    if building:
+        advice = "wait; flyq admin indexes list shows how far it is"
+        yield Finding(INFO, codes.INDEX_STALE, _count(building), f"being built: {some(building)}", advice)
+
+
+def _count(indexes: list[str]) -> str:
+    return f"{len(indexes)} index{'es' if len(indexes) > 1 else ''}"
+
+
+def compaction(facts: Facts) -> Iterator[Finding]:
+    """Logs that could not be compacted."""
+    for broker, info in facts.compaction:
+        if info.failure:
+            what = f"{info.topic}-{info.partition} on broker {broker}"
+            advice = "it is tried again each minute; flyq admin compaction run tries at once"
+            yield Finding(WARNING, codes.COMPACTION, what, f"compaction failed: {info.failure}", advice)
+
+
+def configurations(facts: Facts) -> Iterator[Finding]:
+    """Settings that lose acknowledged records more easily than people expect."""
+    several = facts.cluster is not None and len(facts.cluster.brokers) > 1
+    topics = [topic for topic in facts.topics if not topic.error and topic.partitions and not topic.internal]
+    single = [t.name for t in topics if several and _replicas(t) == 1]
+    alone = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "min.insync.replicas") == "1"]
+    loose = [t.name for t in topics if _replicas(t) <= 2 and _value(t, "flush.policy") == "os"]
+    loose_many = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "flush.policy") == "os"]
+    yield from _risk(
+        WARNING, single, "one copy only: with its broker's disk all records are gone", "make it anew with -r 3"
+    )
+    advice = "set min.insync.replicas=2"
+    yield from _risk(WARNING, alone, "min.insync.replicas=1: acks=all may mean one copy only", advice)
+    seen = "flush.policy=os with few copies: a power cut loses acknowledged records"
+    yield from _risk(WARNING, loose, seen, "set flush.policy=group")
+    seen = "flush.policy=os: a power cut of all brokers at once loses acknowledged records"
+    yield from _risk(INFO, loose_many, seen, "set flush.policy=group, unless that is accepted")
+
+
+def _risk(severity: str, names: list[str], seen: str, advice: str) -> Iterable[Finding]:
+    return [Finding(severity, codes.RISKY_CONFIG, f"topic {some(names)}", seen, advice)] if names else []
+
+
+def _replicas(topic: TopicDescription) -> int:
+    return min(len(partition.replicas) for partition in topic.partitions)
+
+
+def _value(topic: TopicDescription, key: str) -> str:
+    found = topic.configs.get(key)
+    return found.value if found is not None else ""
+
+
+def not_told(facts: Facts) -> Iterator[Finding]:
+    """What could not be asked, of brokers that answer at all."""
+    advice = "ask again once the rest is in order"
+    silent = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
+    for what, why in sorted(facts.not_told.items()):
+        if not what.endswith(silent):
+            yield Finding(WARNING, codes.NOT_TOLD, what, f"could not be asked: {why}", advice)

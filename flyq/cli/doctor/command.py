@@ -1,0 +1,89 @@
+"""`flyq doctor`: what is wrong with a cluster, and what to do about it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import click
+
+from flyq.cli.common.exit_codes import OK, UNHEALTHY, UNREACHABLE
+from flyq.cli.common.options import format_option, target_options
+from flyq.cli.common.output import Column, emit, note
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.doctor import brokers, cluster
+from flyq.cli.doctor.bundle import files, pack
+from flyq.cli.doctor.facts import Facts, look
+from flyq.cli.doctor.finding import Finding, by_severity
+from flyq.cli.root import EXIT_CODES
+from flyq.host.filesystem import write_durably
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.errors import UsageError
+from flyq.model.nearest import did_you_mean
+from flyq.model.reasons import CODES
+from flyq.model.units import format_size
+
+CHECKS = (
+    brokers.bootstrap,
+    brokers.cluster_ids,
+    brokers.advertised,
+    brokers.versions,
+    brokers.brokers,
+    cluster.raft,
+    cluster.partitions,
+    cluster.groups,
+    cluster.group_lag,
+    cluster.compaction,
+    cluster.indexes,
+    cluster.configurations,
+    cluster.not_told,
+)
+
+
+@click.command(epilog=EXIT_CODES)
+@click.option(
+    "--bundle", metavar="FILE", help="Write what was asked and found to FILE, a zip without records or secrets."
+)
+@click.option("--ignore", metavar="CODE,...", help="Findings of these codes do not count.")
+@format_option
+@target_options
+def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) -> int:
+    """Look for what is wrong with a cluster: addresses, versions, certificates, clocks, disks, consensus, partitions,
+    groups and their lag, compaction, indexes, settings. Each finding says what was seen and what to do, and names its
+    entry in docs/runbook.md. Ends with code 10 when something is wrong, with 5 when nobody could be asked."""
+    ignored = _codes(ignore)
+    facts = run_async(look(target, metrics=bundle is not None))
+    found = [finding for finding in findings(facts) if finding.code not in ignored or not finding.wrong]
+    wrong = sum(finding.wrong for finding in found)
+    rows = [finding.row() for finding in found]
+    document: dict[str, Any] = {"healthy": not wrong, "findings": rows}
+    emit(form, document, [{**row, "entry": row["code"] if row["runbook"] else "-"} for row in rows], COLUMNS)
+    if bundle is not None:
+        data = pack(files(facts, found))
+        write_durably(OsFileSystem(), bundle if "/" in bundle else f"./{bundle}", data)
+        note(f"{bundle}: {format_size(len(data))}")
+    if not any(one.broker_id is not None for one in facts.bootstrap):
+        return UNREACHABLE
+    return UNHEALTHY if wrong else OK
+
+
+def findings(facts: Facts) -> list[Finding]:
+    """All that is to be said of the facts, the worst first."""
+    return by_severity(finding for check in CHECKS for finding in check(facts))
+
+
+def _codes(text: str | None) -> Iterable[str]:
+    wanted = [part.strip() for part in (text or "").split(",") if part.strip()]
+    for code in wanted:
+        if code not in CODES:
+            raise UsageError(f"there is no finding {code!r}{did_you_mean(code, sorted(CODES))}")
+    return wanted
+
+
+COLUMNS = (
+    Column("SEVERITY", "severity"),
+    Column("WHAT", "what"),
+    Column("SEEN", "seen"),
+    Column("WHAT TO DO", "advice", lambda text: text or "-"),
+    Column("RUNBOOK", "entry"),
+)

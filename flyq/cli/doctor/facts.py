@@ -1,0 +1,210 @@
+"""What `flyq doctor` asks a cluster: each question for itself, so that one that is not answered hides nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from flyq.cli.common.runtime import Target
+from flyq.cli.exporter.snapshot import Looker, Position, chosen
+from flyq.client.cluster.bootstrap import Address, parse_bootstrap
+from flyq.host.clock import SystemClock
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
+from flyq.protocol.messages import broker as b
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages.compaction import CompactionInfo
+from flyq.protocol.messages.core import ConfigValue, TopicDescription
+from flyq.protocol.messages.index import IndexInfo
+from flyq.protocol.messages.offset import GroupListing
+from flyq.version import __version__
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from flyq.client.admin.indexes import BrokerIndex
+    from flyq.client.api import Client
+    from flyq.client.cluster.connection import Connection
+
+_PROBE_SECONDS = 5.0
+_QUESTION_SECONDS = 12.0
+"""A question that is asked again while that may help; a cluster without a leader answers some never."""
+
+
+class Probe(msgspec.Struct):
+    """A connection to an address: who answered there, or why nobody did (`error`, of the class `error_name`).
+    `expected`: the broker that should be there, None = any."""
+
+    address: str
+    expected: int | None = None
+    broker_id: int | None = None
+    cluster_id: str = ""
+    version: str = ""
+    took_ms: float = 0.0
+    error: str = ""
+    error_name: str = ""
+
+
+class BrokerFacts(msgspec.Struct):
+    """What a broker tells of itself, or why it does not. Its clock is `ahead_ms` of the one here, give or take
+    `unsure_ms`."""
+
+    about: b.DescribeBrokerResponse | None = None
+    ahead_ms: float = 0.0
+    unsure_ms: float = 0.0
+    error: str = ""
+    error_name: str = ""
+
+
+class Facts(msgspec.Struct):
+    """All that was asked. `cluster` None = nobody could be asked; `partitions` are the unhealthy ones, `behind` where
+    groups have something to read, `indexes` those with gaps, by broker; `not_told` says what could not be learned, and
+    why."""
+
+    now_ms: int = 0
+    version: str = __version__
+    bootstrap: list[Probe] = []
+    advertised: list[Probe] = []
+    cluster: c.DescribeClusterResponse | None = None
+    brokers: dict[int, BrokerFacts] = {}
+    raft: dict[int, c.DescribeRaftResponse] = {}
+    partitions: list[c.PartitionDescription] = []
+    topics: list[TopicDescription] = []
+    cluster_configs: dict[str, ConfigValue] = {}
+    groups: list[GroupListing] = []
+    behind: list[Position] = []
+    compaction: list[tuple[int, CompactionInfo]] = []
+    indexes: list[tuple[int, IndexInfo]] = []
+    metrics: dict[int, str] = {}
+    not_told: dict[str, str] = {}
+
+
+async def look(target: Target, *, metrics: bool) -> Facts:
+    """Ask everything. Raises `UsageError` for addresses that are none; what does not answer is a fact."""
+    facts = Facts(now_ms=SystemClock().wall_ms())
+    seconds = min(_PROBE_SECONDS, target.settings.timeout_ms / 1000)
+    addresses = parse_bootstrap(target.settings.bootstrap_servers)
+    tls = await asyncio.to_thread(target.tls)
+    facts.bootstrap = list(await asyncio.gather(*(probe(address, seconds, ssl=tls) for address in addresses)))
+    if not any(one.broker_id is not None for one in facts.bootstrap):
+        return facts
+    try:
+        async with target.connect() as client:
+            await _ask_all(client, facts, seconds, tls)
+            if metrics:
+                await _read_metrics(client, facts)
+    except FlyqError as error:
+        facts.not_told["cluster"] = error.message
+    return facts
+
+
+async def probe(address: Address, seconds: float, expected: int | None = None, ssl: SSLContext | None = None) -> Probe:
+    """Connect, greet, and leave."""
+    loop = asyncio.get_running_loop()
+    found, began = Probe(str(address), expected), loop.time()
+    try:
+        connection = await ClientConnection.open(
+            address.host, address.port, client_id="flyq-doctor", ssl=ssl, timeout=seconds
+        )
+    except FlyqError as error:
+        found.error, found.error_name = error.message, type(error).__name__
+    else:
+        hello = connection.hello
+        found.broker_id, found.cluster_id, found.version = hello.broker_id, hello.cluster_id, hello.broker_version
+        await connection.aclose()
+    found.took_ms = round((loop.time() - began) * 1000, 1)
+    return found
+
+
+async def _ask_all(client: Client, facts: Facts, seconds: float, tls: SSLContext | None) -> None:
+    admin = client.admin
+    facts.cluster = await _asked(facts, "cluster", admin.describe_cluster())
+    questions: dict[str, tuple[Awaitable[Any], Any]] = {
+        "raft": (admin.describe_raft(), {}),
+        "brokers": (admin.ask_brokers(_about), {}),
+        "partitions": (admin.describe_partitions(unhealthy_only=True), []),
+        "topics": (admin.describe_topics(raise_errors=False), {}),
+        "configurations": (admin.describe_cluster_configs(), {}),
+        "groups": (admin.list_groups(), []),
+        "lag of groups": (_behind(client), []),
+        "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
+        "indexes": (_indexes(client), []),
+    }
+    answers = await asyncio.gather(*(_asked(facts, what, *question) for what, question in questions.items()))
+    raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.behind, compaction, indexes = (
+        answers
+    )
+    facts.indexes = [(found.broker_id, found.index) for found in indexes if found.index.gap_count]
+    facts.topics = list(topics.values())
+    for node, told in raft.items():
+        if isinstance(told, FlyqError):
+            facts.not_told[f"raft of broker {node}"] = told.message
+        else:
+            facts.raft[node] = told
+    for broker, answer in brokers.items():
+        if isinstance(answer, FlyqError):
+            answer = BrokerFacts(error=answer.message, error_name=type(answer).__name__)
+        facts.brokers[broker] = answer
+    for broker, copies in compaction.items():
+        facts.compaction += [] if isinstance(copies, FlyqError) else [(broker, one.info) for one in copies]
+    known = facts.cluster.brokers if facts.cluster is not None else []
+    facts.advertised = list(
+        await asyncio.gather(*(probe(Address(at.host, at.port), seconds, at.broker_id, tls) for at in known))
+    )
+
+
+async def _asked(facts: Facts, what: str, question: Awaitable[Any], otherwise: Any = None) -> Any:
+    try:
+        async with asyncio.timeout(_QUESTION_SECONDS):
+            return await question
+    except FlyqError as error:
+        facts.not_told[what] = error.message
+    except TimeoutError:
+        facts.not_told[what] = f"there was no answer within {_QUESTION_SECONDS:g} s"
+    return otherwise
+
+
+async def _behind(client: Client) -> list[Position]:
+    """As the exporter has it."""
+    look = await Looker(chosen(".*", "", ".*", "")).look(client)
+    if look.sample.errors:
+        raise NotAvailable("; ".join(look.sample.errors))
+    return [position for position in look.positions if position.lag]
+
+
+async def _indexes(client: Client) -> list[BrokerIndex]:
+    return await client.admin.describe_indexes(await client.admin.describe_partitions())
+
+
+async def _about(connection: Connection) -> BrokerFacts:
+    clock = SystemClock()
+    before = clock.wall_ms()
+    try:
+        async with asyncio.timeout(_PROBE_SECONDS):
+            answer, _ = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
+    except TimeoutError:
+        raise BrokerUnreachable(f"it did not answer within {_PROBE_SECONDS:g} s") from None
+    after = clock.wall_ms()
+    assert isinstance(answer, b.DescribeBrokerResponse)
+    return BrokerFacts(answer, answer.wall_ms - (before + after) / 2, (after - before) / 2)
+
+
+async def _read_metrics(client: Client, facts: Facts) -> None:
+    for broker, text in (await client.admin.ask_brokers(_metrics)).items():
+        if isinstance(text, FlyqError):
+            facts.not_told[f"metrics of broker {broker}"] = text.message
+        else:
+            facts.metrics[broker] = text
+
+
+async def _metrics(connection: Connection) -> str:
+    try:
+        async with asyncio.timeout(_QUESTION_SECONDS):
+            _, payload = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(metrics=True))
+    except TimeoutError:
+        raise BrokerUnreachable(f"it did not tell them within {_QUESTION_SECONDS:g} s") from None
+    return bytes(payload).decode("utf-8", "replace")

@@ -1,0 +1,170 @@
+"""`flyq exporter`: lag of groups and health of partitions of a whole cluster for Prometheus, at one address."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+import click
+
+from flyq.cli.common.options import target_options
+from flyq.cli.common.output import note
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.root import EXIT_CODES
+from flyq.cli.serving import SIGNALS
+from flyq.client.cluster.bootstrap import Address, parse_bootstrap
+from flyq.model.errors import ConfigError, FlyqError, UsageError
+from flyq.model.units import parse_duration_ms
+from flyq.net.listen import listen_addresses
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    from flyq.cli.exporter.snapshot import Looker
+    from flyq.client.api import Client
+
+_SHORTEST_MS = 1_000
+_EVERYTHING, _NOTHING = ".*", ""
+
+
+@click.command(epilog=EXIT_CODES)
+@click.option("--listen", default="127.0.0.1:9308", show_default=True, metavar="HOST:PORT", help="Serve /metrics here.")
+@click.option("--interval", default="10s", show_default=True, metavar="DURATION", help="Between two looks.")
+@click.option("--topics", default=_EVERYTHING, metavar="REGEX", help="Only topics whose whole name fits.")
+@click.option("--exclude-topics", default=_NOTHING, metavar="REGEX", help="None of these topics.")
+@click.option("--groups", default=_EVERYTHING, metavar="REGEX", help="Only groups whose whole id fits.")
+@click.option("--exclude-groups", default=_NOTHING, metavar="REGEX", help="None of these groups.")
+@target_options
+def exporter(
+    target: Target,
+    listen: str,
+    interval: str,
+    topics: str,
+    exclude_topics: str,
+    groups: str,
+    exclude_groups: str,
+) -> None:
+    """Serve Prometheus metrics of a whole cluster: the lag of its groups, the health of its partitions.
+
+    The cluster is looked at once every --interval, however many ask. While no broker answers flyq_up is 0. Metrics have
+    FlyQ's names and those of kafka_exporter. SIGINT and SIGTERM stop it.
+    """
+    from flyq.cli.exporter.snapshot import Looker, chosen
+
+    try:
+        pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
+    except ConfigError as error:
+        raise UsageError(f"--interval: {error.message}") from None
+    looker = Looker(chosen(topics, exclude_topics, groups, exclude_groups))
+    run_async(_until_stopped(Exporter(target, looker, _address(listen), pause)))
+
+
+def _address(text: str) -> Address:
+    try:
+        [address] = parse_bootstrap(text)
+    except (UsageError, ValueError):
+        raise UsageError(f"--listen takes HOST:PORT, such as 0.0.0.0:9308, not {text!r}") from None
+    return address
+
+
+async def _until_stopped(exporter: Exporter) -> None:
+    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    for number in SIGNALS:
+        loop.add_signal_handler(number, stop.set)
+    tasks = asyncio.create_task(exporter.run()), asyncio.create_task(stop.wait())
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        if tasks[0].done():
+            tasks[0].result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for number in SIGNALS:
+            loop.remove_signal_handler(number)
+
+
+class Exporter:
+    """Looks at the cluster again and again, and serves what it saw last."""
+
+    def __init__(self, target: Target, looker: Looker, address: Address, pause: float) -> None:
+        self._target = target
+        self._looker = looker
+        self._address = address
+        self._pause = pause
+        self._page, self._content_type = b"", ""
+        self._client: Client | None = None
+        self._stack = AsyncExitStack()
+        self._trouble = ""
+
+    async def run(self) -> None:
+        """Until it is cancelled. Raises `FlyqError` when the address cannot be had."""
+        loop = asyncio.get_running_loop()
+        try:
+            began = loop.time()
+            await self._renew()
+            async with AsyncExitStack() as served:
+                await self._listen(served)
+                while True:
+                    await asyncio.sleep(max(0.0, began + self._pause - loop.time()))
+                    began = loop.time()
+                    await self._renew()
+        finally:
+            await self._stack.aclose()
+
+    async def _listen(self, served: AsyncExitStack) -> None:
+        from aiohttp import web
+
+        application = web.Application()
+        application.add_routes([web.get("/metrics", self._read)])
+        runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=1.0)
+        await runner.setup()
+        served.push_async_callback(runner.cleanup)
+        host, port = self._address
+        try:
+            for address in await listen_addresses(host):
+                await web.TCPSite(runner, address, port, reuse_address=True).start()
+        except OSError as error:
+            raise FlyqError(f"cannot listen on {self._address}: {error.strerror or error}") from None
+        note(f"the exporter is ready at http://{self._address}/metrics")
+
+    async def _read(self, _: web.Request) -> web.Response:
+        from aiohttp import web
+
+        return web.Response(body=self._page, headers={"Content-Type": self._content_type, "Cache-Control": "no-store"})
+
+    async def _renew(self) -> None:
+        """One look becomes the page, also when nobody answers."""
+        from flyq.cli.exporter.metrics import snapshots
+        from flyq.telemetry.metrics import render
+
+        loop = asyncio.get_running_loop()
+        began, look, trouble = loop.time(), None, ""
+        try:
+            look = await self._looker.look(await self._connected())
+        except FlyqError as error:
+            trouble = error.message
+        if trouble and not self._trouble:
+            note(f"flyq: warning: {trouble}")
+        elif self._trouble and not trouble:
+            note("the cluster answers again")
+        self._trouble = trouble
+        seconds = loop.time() - began
+        self._page, self._content_type = await asyncio.to_thread(lambda: render(snapshots(look, seconds)))
+
+    async def _connected(self) -> Client:
+        """After trouble a new client: the cluster may be another one. The old one stays while there is none, since it
+        knows more addresses than were given."""
+        if self._client is None or self._trouble:
+            stack = AsyncExitStack()
+            try:
+                client = await stack.enter_async_context(self._target.connect())
+            except FlyqError:
+                if self._client is None:
+                    raise
+            else:
+                await self._stack.aclose()
+                self._stack, self._client = stack, client
+        assert self._client is not None
+        return self._client

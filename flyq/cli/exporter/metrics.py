@@ -1,0 +1,113 @@
+"""A look at a cluster as metrics, under FlyQ's names and under those of kafka_exporter. Without I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from flyq.cli.exporter.names import ALL
+from flyq.cli.exporter.snapshot import Look, Position
+from flyq.model.names import group_text
+from flyq.protocol.messages.cluster import PartitionDescription
+from flyq.telemetry.metrics import Snapshot, gauge_snapshot
+from flyq.version import __version__
+
+Samples = Iterable[tuple[tuple[str, ...], float]]
+Told = Iterator[tuple[str, Samples]]
+
+
+def snapshots(look: Look | None, seconds: float) -> list[Snapshot]:
+    """All metrics after a look that took so many seconds; None = nobody answered."""
+    told: list[tuple[str, Samples]] = [
+        ("flyq_up", [((), int(look is not None))]),
+        ("flyq_exporter_look_duration_seconds", [((), seconds)]),
+        ("flyq_build_info", [((__version__,), 1)]),
+    ]
+    if look is not None:
+        for part in (_cluster, _partitions, _groups, _kafka_topics, _kafka_groups):
+            told += part(look)
+    return [gauge_snapshot(name, ALL[name].meaning, samples, ALL[name].labels) for name, samples in told]
+
+
+def _cluster(look: Look) -> Told:
+    cluster, silent = look.sample.cluster, look.sample.silent
+    complete = not look.sample.errors and not silent
+    yield "flyq_exporter_complete", [((), int(complete))]
+    yield "flyq_exporter_left_out", [((what,), count) for what, count in look.left_out.items()]
+    live = [broker.broker_id for broker in cluster.brokers if broker.port and not broker.fenced]
+    for name, number in (
+        ("flyq_cluster_brokers", len(live)),
+        ("flyq_cluster_brokers_configured", len(cluster.brokers)),
+        ("flyq_cluster_topics", cluster.topics),
+        ("flyq_cluster_partitions", cluster.partitions),
+        ("flyq_partitions_leaderless", cluster.leaderless),
+        ("flyq_partitions_under_replicated", cluster.under_replicated),
+        ("flyq_partitions_under_min_isr", cluster.under_min_isr),
+        ("kafka_brokers", len(live)),
+    ):
+        yield name, [((), number)]
+    yield (
+        "flyq_broker_up",
+        [((str(b.broker_id),), int(b.broker_id in live and b.broker_id not in silent)) for b in cluster.brokers],
+    )
+    yield (
+        "kafka_broker_info",
+        [((str(b.broker_id), f"{b.host}:{b.port}"), 1) for b in cluster.brokers if b.broker_id in live],
+    )
+
+
+def _partitions(look: Look) -> Told:
+    logs = look.sample.logs
+    known = [(_labels(state), logs[key]) for state in look.states if (key := (state.topic_id, state.partition)) in logs]
+    yield "flyq_partition_log_start_offset", [(at, log.log_start_offset) for at, log in known]
+    yield "flyq_partition_high_watermark", [(at, log.high_watermark) for at, log in known]
+    yield "flyq_partition_log_end_offset", [(at, log.log_end_offset) for at, log in known]
+    yield "kafka_topic_partition_current_offset", [(at, log.high_watermark) for at, log in known]
+    yield "kafka_topic_partition_oldest_offset", [(at, log.log_start_offset) for at, log in known]
+    problems = {(*_labels(state), problem.kind): 1.0 for state in look.states for problem in state.problems}
+    yield "flyq_partition_problem", problems.items()
+
+
+def _groups(look: Look) -> Told:
+    rows = _rows(look)
+    yield "flyq_consumer_group_committed_offset", [(at, row.committed) for at, row in rows]
+    yield "flyq_consumer_group_lag", [(at, row.lag) for at, row in rows if row.lag is not None]
+    yield "flyq_consumer_group_lag_seconds", [(at, row.seconds) for at, row in rows if row.seconds is not None]
+    listings = look.sample.listings
+    yield "flyq_consumer_group_members", [((group_text(group.group),), group.members) for group in listings]
+    yield "flyq_consumer_group_state", [((group_text(group.group), group.state), 1) for group in listings]
+
+
+def _kafka_topics(look: Look) -> Told:
+    counts: dict[str, int] = {}
+    for state in look.states:
+        counts[state.topic] = counts.get(state.topic, 0) + 1
+    yield "kafka_topic_partitions", [((topic,), count) for topic, count in counts.items()]
+    states = [(_labels(state), state) for state in look.states]
+    one = "kafka_topic_partition_"
+    yield f"{one}leader", [(at, state.leader) for at, state in states if state.leader is not None]
+    yield f"{one}leader_is_preferred", [(at, int(state.leader in state.replicas[:1])) for at, state in states]
+    yield f"{one}replicas", [(at, len(state.replicas)) for at, state in states]
+    yield f"{one}in_sync_replica", [(at, len(state.isr)) for at, state in states]
+    yield f"{one}under_replicated_partition", [(at, int(len(s.isr) < len(s.replicas))) for at, s in states]
+
+
+def _kafka_groups(look: Look) -> Told:
+    rows = _rows(look)
+    by_topic: dict[tuple[str, ...], list[Position]] = {}
+    for at, row in rows:
+        by_topic.setdefault(at[:2], []).append(row)
+    group = "kafka_consumergroup_"
+    yield f"{group}members", [((group_text(one.group),), one.members) for one in look.sample.listings]
+    yield f"{group}current_offset", [(at, row.committed) for at, row in rows]
+    yield f"{group}current_offset_sum", [(at, sum(row.committed for row in its)) for at, its in by_topic.items()]
+    yield f"{group}lag", [(at, row.lag) for at, row in rows if row.lag is not None]
+    lags = [(at, [row.lag for row in its if row.lag is not None], len(its)) for at, its in by_topic.items()]
+    yield f"{group}lag_sum", [(at, sum(known)) for at, known, count in lags if len(known) == count]
+
+
+def _rows(look: Look) -> list[tuple[tuple[str, ...], Position]]:
+    return [((group_text(row.group), row.topic, str(row.partition)), row) for row in look.positions]
+
+
+def _labels(state: PartitionDescription) -> tuple[str, ...]:
+    return state.topic, str(state.partition)

@@ -1,0 +1,163 @@
+"""What `flyq exporter` knows of a cluster after a look at it: partitions, and how far each group is in each of them."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from flyq.cli.admin.groups.view import layers
+from flyq.cli.common.group_names import id_text
+from flyq.cli.top.sample import MOST_GROUPS, Asked, Sample, take_sample
+from flyq.client.admin.group_calls import GroupCalls
+from flyq.client.consumer.offset_lag import Standing
+from flyq.model.errors import RequestTimedOut, UsageError
+from flyq.model.ids import TopicPartition
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.protocol.messages.cluster import PartitionDescription
+
+MOST_PARTITIONS = 20_000
+"""Partitions that are told, each with about 15 series; what is beyond is counted only."""
+MOST_POSITIONS = 20_000
+"""The same for committed offsets."""
+MOST_READS = 2_000
+"""Records that one look reads to know their times; those of further ones come with the next looks."""
+_LOOK_SECONDS = 15.0
+_READ_SECONDS = 5.0
+
+
+class Chosen(NamedTuple):
+    """Topics and groups by regular expressions for whole names: those that fit the first and not the second."""
+
+    topics: re.Pattern[str]
+    no_topics: re.Pattern[str]
+    groups: re.Pattern[str]
+    no_groups: re.Pattern[str]
+
+    def has_topic(self, name: str) -> bool:
+        """Is it told?"""
+        return bool(self.topics.fullmatch(name)) and not self.no_topics.fullmatch(name)
+
+    def has_group(self, group: bytes) -> bool:
+        """The same for a group, by its id as it is shown."""
+        name = id_text(group)
+        return bool(self.groups.fullmatch(name)) and not self.no_groups.fullmatch(name)
+
+
+def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> Chosen:
+    """Raises `UsageError` for what is no regular expression."""
+    found = []
+    for text in (topics, no_topics, groups, no_groups):
+        try:
+            found.append(re.compile(text))
+        except re.error as error:
+            raise UsageError(f"{text!r} is no regular expression: {error}") from None
+    return Chosen(*found)
+
+
+class Position(NamedTuple):
+    """Of a group in a partition. `lag` in records and `seconds` (since the next record was written) are None when they
+    are not known."""
+
+    group: bytes
+    topic: str
+    partition: int
+    committed: int
+    lag: int | None
+    seconds: float | None
+
+
+class Look(msgspec.Struct, frozen=True):
+    """A sample, and what of it is told. `left_out` counts what would be too much."""
+
+    sample: Sample
+    states: list[PartitionDescription]
+    positions: list[Position]
+    left_out: dict[str, int]
+
+
+class Looker:
+    """Looks again and again. The times of records that groups have to read next are remembered from look to look: a
+    group that stands still costs no reading."""
+
+    def __init__(self, chosen: Chosen) -> None:
+        self._chosen = chosen
+        self._times: dict[tuple[int, int, int], int] = {}
+
+    async def look(self, client: Client) -> Look:
+        """Raises when no broker answers in time."""
+        try:
+            async with asyncio.timeout(_LOOK_SECONDS):
+                sample = await take_sample(client, Asked(groups=self._chosen.has_group))
+        except TimeoutError:
+            raise RequestTimedOut(f"the brokers did not answer within {_LOOK_SECONDS:g} s") from None
+        states = [state for state in sample.states if self._chosen.has_topic(state.topic)]
+        positions, left_out = await self._positions(client, sample, states)
+        return Look(
+            sample,
+            states[:MOST_PARTITIONS],
+            positions,
+            {
+                "partitions": max(0, len(states) - MOST_PARTITIONS),
+                "groups": max(0, len(sample.listings) - MOST_GROUPS),
+                "offsets": left_out,
+            },
+        )
+
+    async def _positions(
+        self, client: Client, sample: Sample, states: Sequence[PartitionDescription]
+    ) -> tuple[list[Position], int]:
+        topics = {(state.topic_id, state.partition): state.topic for state in states}
+        entries = [
+            (group, entry)
+            for group, info in sample.groups.items()
+            for entry in info.offsets
+            if entry.offset >= 0 and (entry.topic_id, entry.partition) in topics
+        ]
+        told = entries[:MOST_POSITIONS]
+        waiting: dict[tuple[int, int, int], TopicPartition] = {}
+        rows = []
+        for group, entry in told:
+            key = (entry.topic_id, entry.partition)
+            log = sample.logs.get(key)
+            at, lag = entry.offset, None
+            if log is not None and log.high_watermark >= 0:
+                at = max(entry.offset, log.log_start_offset)
+                lag = max(0, log.high_watermark - at)
+            if lag:
+                waiting[*key, at] = TopicPartition(topics[key], entry.partition)
+            rows.append((Position(group, topics[key], entry.partition, entry.offset, lag, None), (*key, at)))
+        await self._learn_times(client, waiting)
+        return [self._timed(row, at, sample.wall_ms) for row, at in rows], len(entries) - len(told)
+
+    def _timed(self, row: Position, at: tuple[int, int, int], now_ms: int) -> Position:
+        if not row.lag:
+            return row._replace(seconds=None if row.lag is None else 0.0)
+        written = self._times.get(at)
+        return row if written is None else row._replace(seconds=max(0, now_ms - written) / 1000)
+
+    async def _learn_times(self, client: Client, waiting: dict[tuple[int, int, int], TopicPartition]) -> None:
+        """Keep what is still waited for, read what is new."""
+        self._times = {at: self._times[at] for at in waiting if at in self._times}
+        missing = [at for at in waiting if at not in self._times][:MOST_READS]
+        ids = {waiting[at]: at[:2] for at in missing}
+        calls, loop = GroupCalls.of(client.admin), asyncio.get_running_loop()
+        end = loop.time() + _READ_SECONDS
+        for layer in layers(_offsets(waiting, missing)):
+            room = end - loop.time()
+            if room <= 0:
+                return
+            for tp, found in (await calls.standings(layer, timeout=room)).items():
+                if isinstance(found, Standing) and found.waiting_ms is not None:
+                    self._times[*ids[tp], layer[tp]] = found.waiting_ms
+
+
+def _offsets(
+    waiting: dict[tuple[int, int, int], TopicPartition], missing: Iterable[tuple[int, int, int]]
+) -> list[dict[TopicPartition, int]]:
+    return [{waiting[at]: at[2]} for at in missing]

@@ -1,0 +1,201 @@
+"""`flyq log`: segment files, offline. PATH is a data folder, a partition's folder, or one .log file."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import click
+import msgspec
+
+from flyq.cli.common.exit_codes import OK, UNHEALTHY
+from flyq.cli.common.options import dry_run_option, format_option
+from flyq.cli.common.output import JSON, Column, emit, emit_table, note
+from flyq.cli.common.terminal import json_line
+from flyq.cli.log.rows import (
+    BATCH_COLUMNS,
+    SECONDARY_COLUMNS,
+    SEGMENT_COLUMNS,
+    batch_line,
+    batch_row,
+    record_row,
+    stat_document,
+)
+from flyq.cli.root import EXIT_CODES
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.config_input import normalize_config
+from flyq.model.errors import CorruptLog, UnknownPartition
+from flyq.model.topic_config import parse_topic_config
+from flyq.secondary.offline import find_files
+from flyq.storage.datadir.directory import FOLDER_META, partition_folders
+from flyq.storage.segment.scan import Damage
+from flyq.storage.tools import offline
+from flyq.storage.tools import verify as offline_verify
+
+FS = OsFileSystem()
+path_argument = click.argument("path")
+
+
+@click.group(epilog=EXIT_CODES)
+def log() -> None:
+    """Look at and repair segment files, offline.
+
+    PATH is a broker's data folder, a partition's folder in it, or one .log file.
+    """
+
+
+@log.command(epilog=EXIT_CODES)
+@path_argument
+@click.option("--print-data", is_flag=True, help="Print the records too.")
+@click.option("--from-offset", type=click.IntRange(0), default=0, metavar="N", help="Start with the batch of offset N.")
+@click.option("-n", "--count", type=click.IntRange(1), help="Stop after COUNT batches.")
+@format_option
+def dump(path: str, print_data: bool, from_offset: int, count: int | None, form: str) -> None:
+    """Print every batch; with --format json one JSON document a line."""
+    left = count
+    for number, batch in enumerate(_batches(path, from_offset)):
+        if number == 0 and form != JSON:
+            print("  ".join(f"{title:>{width}}" for title, width in BATCH_COLUMNS))
+        row: dict[str, Any] = batch_row(batch)
+        if print_data:
+            row["data"] = [record_row(record) for record in offline.iter_records(batch)]
+        _print_batch(row, form)
+        left = None if left is None else left - 1
+        if left == 0:
+            return
+
+
+def _print_batch(row: dict[str, Any], form: str) -> None:
+    if form == JSON:
+        sys.stdout.buffer.write(json_line(row, terminal=sys.stdout.isatty()))
+        return
+    print(batch_line(row))
+    for record in row.get("data", ()):
+        sys.stdout.flush()
+        sys.stdout.buffer.write(b"    " + json_line(record, terminal=sys.stdout.isatty()))
+
+
+def _batches(path: str, from_offset: int) -> Iterator[offline.FoundBatch]:
+    """Batches that hold `from_offset` or come later. Raises `CorruptLog` at the first damage."""
+    for folder in _folders(path):
+        for segment in offline.find_segments(FS, folder):
+            try:
+                for batch in offline.iter_batches(FS, segment):
+                    if batch.header.last_offset >= from_offset:
+                        yield batch
+            except Damage as damage:
+                raise CorruptLog(
+                    f"{segment.path}: at byte {damage.position}, offset {damage.offset}: {damage.reason}; "
+                    "flyq log verify lists all damage"
+                ) from None
+
+
+@log.command(epilog=EXIT_CODES)
+@path_argument
+@click.option("--deep", is_flag=True, help="Decode every record too.")
+@format_option
+def verify(path: str, deep: bool, form: str) -> int:
+    """Check everything: checksums, gaps, leader epochs, indexes. Exit code 10 when something is wrong.
+
+    What a crash leaves behind all that was flushed (`tail`) is shown and does not count: the broker cuts it.
+    """
+    rows = [
+        msgspec.structs.asdict(problem)
+        for folder in _folders(path)
+        for problem in [*offline_verify.verify(FS, folder, deep=deep), *_secondary_problems(folder)]
+    ]
+    columns = (
+        Column("KIND", "kind"),
+        Column("FILE", "path"),
+        Column("BYTE", "position", number=True),
+        Column("OFFSET", "offset", number=True),
+        Column("REASON", "reason"),
+    )
+    healthy = all(row["kind"] == "tail" for row in rows)
+    if rows or form == JSON:
+        emit(form, {"path": path, "healthy": healthy, "problems": rows}, rows, columns)
+    else:
+        note("no problems found")
+    return OK if healthy else UNHEALTHY
+
+
+def _secondary_problems(folder: str) -> list[offline_verify.Problem]:
+    """A broker that meets one builds the index again by itself."""
+    files = find_files(FS, folder, verify=True)
+    return [
+        offline_verify.Problem(kind="secondary", path=file.path, position=-1, offset=-1, reason=file.damage)
+        for file in files
+        if file.damage
+    ]
+
+
+@log.command(epilog=EXIT_CODES)
+@path_argument
+@format_option
+def stat(path: str, form: str) -> None:
+    """Print segments in numbers: records, bytes, codecs, index density; and the files of secondary indexes."""
+    folders = [stat_document(folder, offline.stat(FS, folder), find_files(FS, folder)) for folder in _folders(path)]
+    rows = [segment for folder in folders for segment in folder["segments"]]
+    emit(form, {"folders": folders}, rows, SEGMENT_COLUMNS)
+    files = [file for folder in folders for file in folder["secondary"]]
+    if files and form != JSON:
+        print()
+        emit_table(files, SECONDARY_COLUMNS)
+
+
+@log.command(epilog=EXIT_CODES)
+@path_argument
+@click.option("--index-strategy", default="sparse-bytes", show_default=True, metavar="NAME", help="How to index.")
+@click.option("--index-interval-bytes", metavar="SIZE", help="Distance of entries of sparse-bytes.  [default: 4096]")
+@click.option("--index-interval-records", metavar="N", help="Distance of entries of sparse-records.  [default: 1000]")
+@click.option("--index-interval-ms", metavar="TIME", help="Distance of entries of sparse-time.  [default: 1s]")
+@dry_run_option
+@format_option
+def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **distances: str | None) -> None:
+    """Rebuild the indexes of segments from their records. The broker must not run.
+
+    A broker that starts rebuilds by itself what is missing or stale; this is for doing it before.
+    """
+    configs = {"index.strategy": index_strategy}
+    configs |= {name.replace("_", "."): text for name, text in distances.items() if text is not None}
+    config = parse_topic_config(normalize_config(configs))
+    rows = []
+    with _locked(path):
+        for folder in _folders(path):
+            if dry_run:
+                found = ((segment, None) for segment in offline.find_segments(FS, folder))
+            else:
+                found = offline.reindex(FS, folder, config)  # type: ignore[assignment]
+            rows += [{"path": segment.path, "entries": entries} for segment, entries in found]
+    emit(form, {"reindexed": rows}, rows, (Column("SEGMENT", "path"), Column("ENTRIES", "entries", number=True)))
+
+
+def _folders(path: str) -> list[str]:
+    """The partition folders of a data folder; any other path stands for itself. Raises `UnknownPartition`."""
+    path = path.rstrip("/") or "/"
+    if not FS.exists(path):
+        raise UnknownPartition(f"{path} does not exist; name a data folder, a partition's folder or a .log file")
+    if not FS.exists(f"{path}/{FOLDER_META}"):
+        return [path]
+    folders = [f"{path}/{name}" for name in sorted(partition_folders(FS, path))]
+    if not folders:
+        raise UnknownPartition(f"{path} holds no partitions")
+    return folders
+
+
+@contextlib.contextmanager
+def _locked(path: str) -> Iterator[None]:
+    """Keep brokers away from the data folder that holds `path`. Raises `DataFolderLocked` when one runs."""
+    folder = path.rstrip("/")
+    for _ in range(3):  # a log file, its partition, the data folder
+        if FS.exists(f"{folder}/{FOLDER_META}"):
+            lock = FS.lock_folder(folder)
+            try:
+                yield
+            finally:
+                lock.release()
+            return
+        folder = folder.rpartition("/")[0] or "."
+    yield

@@ -1,0 +1,120 @@
+"""What `flyq log` shows of batches, records and segments: the fixed schema of its JSON, and the table's columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from flyq.cli.common.output import Column
+from flyq.model.times import format_time_ms
+from flyq.model.units import format_size
+from flyq.records.compression import codec_name
+from flyq.records.json_form import json_bytes
+from flyq.records.message import StoredRecord
+from flyq.secondary.offline import FoundFile
+from flyq.storage.tools.offline import FolderStat, FoundBatch, SegmentStat
+
+BATCH_COLUMNS = (
+    ("OFFSETS", 21), ("RECORDS", 8), ("BYTES", 9), ("CODEC", 6), ("EPOCH", 5), ("POSITION", 10), ("TIMESTAMP", 24),
+)  # fmt: skip
+"""Title and width: batches are printed as they are read, so widths are fixed."""
+
+
+def batch_row(batch: FoundBatch) -> dict[str, Any]:
+    """A batch: where it stands, and its header."""
+    header = batch.header
+    return {
+        "path": batch.path,
+        "position": batch.position,
+        "base_offset": header.base_offset,
+        "last_offset": header.last_offset,
+        "records": header.record_count,
+        "size": header.size,
+        "codec": codec_name(header.codec),
+        "magic": header.magic,
+        "hole": header.is_hole,
+        "leader_epoch": header.leader_epoch,
+        "crc": header.crc,
+        "base_timestamp": header.base_timestamp,
+        "max_timestamp": header.max_timestamp,
+        "producer_id": header.producer_id,
+        "producer_epoch": header.producer_epoch,
+        "base_sequence": header.base_sequence,
+    }
+
+
+def batch_line(row: dict[str, Any]) -> str:
+    """A batch on one line of the table."""
+    cells = (
+        f"{row['base_offset']}-{row['last_offset']}",
+        "hole" if row["hole"] else str(row["records"]),
+        str(row["size"]),
+        row["codec"],
+        str(row["leader_epoch"]),
+        str(row["position"]),
+        format_time_ms(row["max_timestamp"]),
+    )
+    return "  ".join(f"{cell:>{width}}" for cell, (_, width) in zip(cells, BATCH_COLUMNS, strict=True))
+
+
+def record_row(record: StoredRecord) -> dict[str, Any]:
+    """A record, as `flyq consume -f json` writes it, without topic and partition."""
+    return {
+        "offset": record.offset,
+        "timestamp": record.timestamp,
+        "key": json_bytes(record.key),
+        "value": json_bytes(record.value),
+        "headers": [[name, json_bytes(value)] for name, value in record.headers],
+    }
+
+
+SEGMENT_COLUMNS = (
+    Column("SEGMENT", "path"),
+    Column("FIRST", "base_offset", number=True),
+    Column("NEXT", "next_offset", number=True),
+    Column("RECORDS", "records", "{:,}".format, number=True),
+    Column("BATCHES", "batches", "{:,}".format, number=True),
+    Column("SIZE", "size", format_size, number=True),
+    Column("CODECS", "codecs", lambda codecs: ",".join(f"{name}:{n}" for name, n in codecs.items()) or "-"),
+    Column("NEWEST", "max_timestamp", format_time_ms),
+    Column("INDEX", "index", lambda index: f"{index['state']} {index['tag']}".strip()),
+    Column("ENTRIES", "index", lambda index: f"{index['entries']:,}", number=True),
+    Column("PER MIB", "index_entries_per_mib", "{:.1f}".format, number=True),
+)
+
+
+def segment_row(segment: SegmentStat) -> dict[str, Any]:
+    """A segment: numbers of its log, and of its index."""
+    row = msgspec.structs.asdict(segment)
+    row["codecs"] = {codec_name(number): batches for number, batches in sorted(segment.codecs.items())}
+    row["index"] = msgspec.structs.asdict(segment.index)
+    row["index_entries_per_mib"] = round(segment.index.entries / max(segment.size / 2**20, 1e-9), 2)
+    return row
+
+
+SECONDARY_COLUMNS = (
+    Column("SECONDARY INDEX", "path"),
+    Column("FIELD", "field"),
+    Column("FIRST", "base_offset", number=True),
+    Column("NEXT", "next_offset", number=True),
+    Column("RECORDS", "records", "{:,}".format, number=True),
+    Column("VALUES", "entries", "{:,}".format, number=True),
+    Column("UNREADABLE", "failures", "{:,}".format, number=True),
+    Column("SIZE", "size", format_size, number=True),
+    Column("BUILT", "built_ms", format_time_ms),
+    Column("DAMAGE", "damage", lambda damage: damage or "-"),
+)
+
+
+def stat_document(folder: str, stat: FolderStat, secondary: Sequence[FoundFile]) -> dict[str, Any]:
+    """A partition's folder."""
+    return {
+        "folder": folder,
+        "identity": None if stat.identity is None else msgspec.to_builtins(stat.identity),
+        "state": None if stat.state is None else msgspec.to_builtins(stat.state),
+        "epochs": [[epoch, start] for epoch, start in stat.epochs],
+        "segments": [segment_row(segment) for segment in stat.segments],
+        "secondary": [msgspec.structs.asdict(file) for file in secondary],
+    }

@@ -1,0 +1,363 @@
+"""`flyq produce`: lines, arguments or a file into a topic."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Sequence
+from functools import partial
+from io import RawIOBase
+from itertools import cycle, islice
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from flyq.cli.common.exit_codes import OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
+from flyq.cli.common.input import argument_bytes, chunks, open_input
+from flyq.cli.common.options import progress_option, target_options
+from flyq.cli.common.output import FORMATS, Column, emit, note
+from flyq.cli.common.progress import Progress
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.produce.record_lines import LineParser, LineSplitter, input_warning, line_parser, parse_header
+from flyq.cli.root import EXIT_CODES
+from flyq.model.errors import (
+    DeserializeError,
+    FlyqError,
+    MetadataError,
+    TopicExists,
+    UnknownPartition,
+    UnknownTopic,
+    UsageError,
+)
+from flyq.model.text import Utf8Transcoder
+from flyq.records.compression import CODEC_NAMES
+from flyq.records.message import Headers, Message
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.client.producer.batch import Delivery
+    from flyq.client.producer.producer import Producer
+
+_BATCH = 10_000
+"""Lines that are parsed at once."""
+_LINGER_MS = 5
+_SHOWN_ERRORS = 10
+
+
+class Job(NamedTuple):
+    """What is to be produced, and how."""
+
+    topic: str
+    messages: Sequence[bytes]
+    input_file: str | None
+    parse: LineParser
+    headers: Headers
+    partition: int | None
+    limit: int | None
+    rate: float | None
+    text: bool = False
+
+
+class Outcome:
+    """What became of the records. `partitions` maps a partition to [first offset, last offset, records]."""
+
+    def __init__(self, counter: Progress) -> None:
+        self.produced = 0
+        self.failed = 0
+        self.first_error: FlyqError | None = None
+        self.unreachable: FlyqError | None = None
+        self.partitions: dict[int, list[int]] = {}
+        self._counter = counter
+
+    def settle(self, number: int, size: int, delivery: Delivery) -> None:
+        """Record `number` is delivered or has failed."""
+        error = delivery.exception()
+        if error is not None:
+            self.fail(number, error)
+            return
+        self.produced += 1
+        result = delivery.result()
+        seen = self.partitions.setdefault(result.partition, [result.offset, result.offset, 0])
+        seen[0], seen[1], seen[2] = min(seen[0], result.offset), max(seen[1], result.offset), seen[2] + 1
+        self._counter.add(1, size)
+
+    def fail(self, number: int, error: FlyqError) -> None:
+        """Count an error, and tell the first few."""
+        self.failed += 1
+        self.first_error = self.first_error or error
+        if exit_code_of(error) == UNREACHABLE:
+            self.unreachable = error
+        if self.failed <= _SHOWN_ERRORS:
+            note(f"flyq: error: record {number}: {explained(error)}")
+
+    def exit_code(self, ended_by: FlyqError | None) -> int:
+        """Of the command, which read its input to the end or was ended by an error."""
+        error = ended_by or self.first_error
+        if error is None:
+            return OK
+        return PARTLY_FAILED if self.produced else exit_code_of(error)
+
+
+def explained(error: FlyqError) -> str:
+    """The message of an error, with the option that helps."""
+    hint = "; --create-topic creates it" if isinstance(error, UnknownTopic) else ""
+    return error.message + hint
+
+
+@click.command(epilog=EXIT_CODES)
+@click.argument("topic")
+@click.argument("messages", nargs=-1, metavar="[MESSAGE]...")
+@click.option("-k", "--key", help="Key of every record that has none of its own.")
+@click.option("-K", "--key-delimiter", metavar="DELIM", help="A line is KEY, DELIM, VALUE. \\t is a tab.")
+@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Header of every record.")
+@click.option("-p", "--partition", type=click.IntRange(0), help="Write to this partition.")
+@click.option(
+    "-f",
+    "--record-format",
+    default="value",
+    show_default=True,
+    metavar="FORMAT",
+    help="A line is a value, json (as consume -f json writes it), or a text with %k %v %h %d such as '%k:%v'.",
+)
+@click.option("--input-file", metavar="FILE", help="Read lines from FILE, not from standard input.")
+@click.option("--text", "as_text", is_flag=True, help="Read text: accept CRLF and a byte order mark, skip blank lines.")
+@click.option("-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True)
+@click.option("--acks", type=click.Choice(("0", "1", "all")), default="all", show_default=True)
+@click.option(
+    "-n", "--count", type=click.IntRange(1), help="Stop after COUNT records; MESSAGEs are repeated until then."
+)
+@click.option("--rate", metavar="N/s", help="At most N records a second.")
+@click.option(
+    "-Z", "--empty-is-null", is_flag=True, help="Empty keys and values are null (a null value is a tombstone)."
+)
+@click.option("--create-topic", is_flag=True, help="Create the topic when there is none.")
+@progress_option
+@click.option("--format", "form", type=click.Choice(FORMATS), help="Print a summary in this form.")
+@target_options
+def produce(
+    target: Target,
+    topic: str,
+    messages: tuple[str, ...],
+    key: str | None,
+    key_delimiter: str | None,
+    headers: tuple[str, ...],
+    partition: int | None,
+    record_format: str,
+    input_file: str | None,
+    as_text: bool,
+    compression: str,
+    acks: str,
+    count: int | None,
+    rate: str | None,
+    empty_is_null: bool,
+    create_topic: bool,
+    no_progress: bool,
+    form: str | None,
+) -> int:
+    """Write MESSAGEs, or one record for each line of standard input, to TOPIC.
+
+    Without --text or -f json, only the newline that ends a line is removed. An invalid line ends the command; all
+    lines before it are written.
+    """
+    if messages and input_file is not None:
+        raise UsageError("give MESSAGEs or --input-file, not both")
+    parse = line_parser(
+        record_format,
+        key=None if key is None else argument_bytes(key),
+        delimiter=argument_bytes(key_delimiter) if key_delimiter else None,
+        empty_is_null=empty_is_null,
+    )
+    job = Job(
+        topic, [argument_bytes(text) for text in messages], input_file, parse,
+        [_header(text) for text in headers], partition, count, _parse_rate(rate), as_text or record_format == "json",
+    )  # fmt: skip
+    for number, line in enumerate(job.messages, 1):
+        _message(job, number, line)  # mistakes are told before anything is sent
+    settings = {"acks": acks, "compression": compression}
+    ended_by: FlyqError | None = None
+    with Progress("produced", enabled=not no_progress and not messages) as counter:
+        outcome = Outcome(counter)
+        try:
+            run_async(_produce(target, job, settings, create_topic, outcome))
+        except FlyqError as error:
+            ended_by = error
+        except (KeyboardInterrupt, OSError):
+            _summary(form, topic, outcome)  # what was written must be accounted for, however the command ends
+            raise
+    if ended_by is not None:
+        note(f"flyq: error: {explained(ended_by)}")
+    _summary(form, topic, outcome)
+    return outcome.exit_code(ended_by)
+
+
+async def _produce(target: Target, job: Job, settings: dict[str, Any], create_topic: bool, outcome: Outcome) -> None:
+    """Raises what ends the command early; what was taken until then is delivered, or has failed, all the same."""
+    async with target.connect() as client:
+        if create_topic:
+            await ensure_topic(client, job.topic, 1)
+        if job.partition is not None:
+            await _check_partition(client, job.topic, job.partition)
+        settings |= {"linger_ms": _LINGER_MS, "delivery_timeout_ms": target.settings.timeout_ms + _LINGER_MS}
+        async with client.producer(**settings) as producer:
+            try:
+                await _send_all(producer, job, outcome)
+            except (FlyqError, OSError):
+                await producer.flush()
+                raise
+            await producer.flush()
+
+
+async def _check_partition(client: Client, topic: str, partition: int) -> None:
+    """Raises `UnknownTopic`, `UnknownPartition`."""
+    count = len((await client.admin.describe_topics([topic]))[topic].partitions)
+    if partition >= count:
+        raise UnknownPartition(f"{topic} has the partitions 0 to {count - 1}, not {partition}")
+
+
+async def ensure_topic(client: Client, topic: str, partitions: int) -> None:
+    """Create a topic unless it is there."""
+    with contextlib.suppress(TopicExists):
+        await client.admin.create_topics({topic: {"num_partitions": partitions}})
+
+
+async def _send_all(producer: Producer, job: Job, outcome: Outcome) -> None:
+    """Send one after the other, so that the records of a partition keep their order. The first is waited for: a
+    topic that is not there, or a broker that cannot write, ends the command at once. So does a lost broker later."""
+    loop = asyncio.get_running_loop()
+    number, started = 0, loop.time()
+    async for batch in _batches(job):
+        for message in batch:
+            number += 1
+            await _send(producer, job, message, number, outcome)
+            if number == 1:
+                if 10**9 <= (message.timestamp or 0) < 10**10:
+                    note("flyq: warning: the first timestamp is in 1970; timestamps are milliseconds, not seconds")
+                await producer.flush()
+                if isinstance(outcome.first_error, MetadataError):
+                    return
+            if outcome.unreachable is not None:
+                return
+        if job.rate is not None:
+            await producer.flush()
+            await asyncio.sleep(started + number / job.rate - loop.time())
+
+
+async def _send(producer: Producer, job: Job, message: Message, number: int, outcome: Outcome) -> None:
+    size = len(message.value or b"") + len(message.key or b"")
+    try:
+        delivery = await producer.send(
+            job.topic,
+            message.value,
+            key=message.key,
+            headers=message.headers,
+            partition=job.partition,
+            timestamp=message.timestamp,
+        )
+    except (DeserializeError, UsageError) as error:  # this record cannot be sent; others may
+        outcome.fail(number, error)
+        return
+    delivery.add_done_callback(partial(outcome.settle, number, size))
+
+
+async def _batches(job: Job) -> AsyncIterator[list[Message]]:
+    """Messages in order, at most `_BATCH` (or a tenth of a second's) at a time, `limit` in all. Raises `UsageError`
+    for a line that is no record, after all messages before it."""
+    most = _BATCH if job.rate is None else max(1, min(_BATCH, int(job.rate / 10)))
+    left = job.limit
+    if job.messages:
+        lines = islice(cycle(job.messages), job.limit) if job.limit else iter(job.messages)
+        while batch := [_message(job, number, line) for number, line in enumerate(islice(lines, most), 1)]:
+            yield batch
+        return
+    splitter = LineSplitter()
+    source = open_input(job.input_file)
+    if source.isatty():
+        note("one record a line; Ctrl-D ends")
+    async for data in _with_end(source, text=job.text):
+        lines = splitter.finish() if data is None else splitter.feed(data)
+        while True:
+            batch, bad = _parsed(job, splitter, lines, most if left is None else min(left, most))
+            if batch:
+                yield batch
+            if left is not None:
+                left -= len(batch)
+            if left == 0:
+                return
+            if bad is not None:
+                raise bad
+            if not batch:
+                break
+
+
+def _parsed(
+    job: Job, splitter: LineSplitter, lines: Iterator[bytes], most: int
+) -> tuple[list[Message], UsageError | None]:
+    """Up to `most` messages from the splitter's `lines`, and the error of the next line if it is invalid."""
+    batch: list[Message] = []
+    if job.text:
+        lines = (line.removesuffix(b"\r") for line in lines if line and not line.isspace())
+    try:
+        for line in islice(lines, most):
+            batch.append(_message(job, splitter.count, line))  # noqa: PERF401 - kept if a later line fails
+    except UsageError as error:
+        return batch, error
+    return batch, None
+
+
+async def _with_end(source: RawIOBase, *, text: bool) -> AsyncIterator[bytes | None]:
+    """The chunks of a source, converted to UTF-8 if it is `text`, then None."""
+    transcoder = Utf8Transcoder("the input")
+    first = True
+    async for data in chunks(source):
+        if first and (warning := input_warning(data, text=text)):
+            note(f"flyq: warning: {warning}")
+        first = False
+        yield transcoder.feed(data) if text else data
+    yield transcoder.feed(b"", final=True)
+    yield None
+
+
+def _message(job: Job, number: int, line: bytes) -> Message:
+    try:
+        message = job.parse(line)
+    except UsageError as error:
+        where = "message" if job.messages else "line"
+        raise UsageError(f"{where} {number} {error.message}") from None
+    if job.headers:
+        message.headers = [*job.headers, *(message.headers or ())]
+    return message
+
+
+def _header(text: str) -> tuple[str, bytes | None]:
+    if "=" not in text:
+        raise UsageError(f"-H takes NAME=VALUE, not {text!r}")
+    return parse_header(text)
+
+
+def _parse_rate(text: str | None) -> float | None:
+    if text is None:
+        return None
+    try:
+        rate = float(text.removesuffix("/s"))
+    except ValueError:
+        rate = 0.0
+    if not 0 < rate <= 1e9:
+        raise UsageError(f"--rate takes records a second such as 100/s, not {text!r}")
+    return rate
+
+
+def _summary(form: str | None, topic: str, outcome: Outcome) -> None:
+    if form is None:
+        return
+    rows = [
+        {"partition": number, "first_offset": first, "last_offset": last, "records": records}
+        for number, (first, last, records) in sorted(outcome.partitions.items())
+    ]
+    document = {"topic": topic, "produced": outcome.produced, "failed": outcome.failed, "partitions": rows}
+    columns = [
+        Column("PARTITION", "partition", number=True),
+        Column("FIRST OFFSET", "first_offset", number=True),
+        Column("LAST OFFSET", "last_offset", number=True),
+        Column("RECORDS", "records", number=True),
+    ]
+    emit(form, document, rows, columns)

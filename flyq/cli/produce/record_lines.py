@@ -1,0 +1,266 @@
+"""Lines of standard input or a file to records: binary safe, bounded, one record a line."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import codecs
+import re
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+
+from flyq.cli.common.record_format import split_tokens, unescape
+from flyq.model.errors import UsageError
+from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.model.text import BYTE_ORDER_MARKS
+from flyq.records.message import Message
+
+MAX_LINE = MAX_BATCH_BYTES
+"""A line becomes one record, and no record can be larger than a batch."""
+
+LineParser = Callable[[bytes], Message]
+
+
+class LineSplitter:
+    """Pieces of input in, whole lines out, without their newline. A last line without a newline counts too."""
+
+    def __init__(self, limit: int = MAX_LINE) -> None:
+        self._rest = bytearray()
+        self._limit = limit
+        self.count = 0
+
+    def feed(self, data: bytes) -> Iterator[bytes]:
+        """The lines that `data` completes. Raises `UsageError` for one that is too long for a record."""
+        if self._rest:
+            end = data.find(b"\n")
+            if end < 0:
+                self._keep(data)
+                return
+            self._keep(data[:end])
+            yield self._take()
+            data = data[end + 1 :]
+        *lines, rest = data.split(b"\n")
+        for line in lines:
+            self.count += 1
+            yield line
+        self._keep(rest)
+
+    def finish(self) -> Iterator[bytes]:
+        """The last line, when it had no newline."""
+        if self._rest:
+            yield self._take()
+
+    def _keep(self, data: bytes) -> None:
+        if len(self._rest) + len(data) > self._limit:
+            raise UsageError(f"line {self.count + 1} has more than {self._limit} bytes, which no record may have")
+        self._rest += data
+
+    def _take(self) -> bytes:
+        line = bytes(self._rest)
+        self._rest.clear()
+        self.count += 1
+        return line
+
+
+def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_is_null: bool) -> LineParser:
+    """The function that makes a record of a line, for the options -f, -k, -K and -Z. Raises `UsageError`."""
+
+    def nulled(data: bytes | None) -> bytes | None:
+        return None if empty_is_null and not data else data
+
+    def parse_json_with_key(line: bytes) -> Message:
+        message = parse_json(line)
+        if message.key is None:
+            message.key = key
+        return message
+
+    if form == "json":  # JSON has its own null, so -Z must not turn "" into a tombstone
+        return parse_json if key is None else parse_json_with_key
+    if form != "value":
+        return _token_parser(form, key, nulled)
+    if delimiter is not None:
+        return _delimited_parser(delimiter, nulled)
+    return lambda line: Message(nulled(line), key)
+
+
+def _delimited_parser(typed: bytes, nulled: Callable[[bytes], bytes | None]) -> LineParser:
+    """Escapes in the delimiter are expanded, unless the first line contains it only as it was typed."""
+    expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), typed)
+    delimiter = b""
+
+    def parse(line: bytes) -> Message:
+        nonlocal delimiter
+        if not delimiter:
+            delimiter = typed if typed in line and expanded not in line else expanded
+        key, separator, value = line.partition(delimiter)
+        if not separator:
+            raise UsageError(f"has no key delimiter {delimiter!r}")
+        return Message(nulled(value), nulled(key))
+
+    return parse
+
+
+def input_warning(start: bytes, *, text: bool) -> str | None:
+    """A warning if the first chunk of the input has line endings or an encoding that would end up in records."""
+    if b"\n" not in start and b"\r" in start.rstrip(b"\r\0"):
+        return "the input has carriage returns but no newline; only a newline ends a record"
+    if text:
+        return None
+    if start.startswith(BYTE_ORDER_MARKS):
+        return "the input starts with a byte order mark and is stored byte for byte; use --text to decode it"
+    if b"\r\n" in start:
+        return "the input has CRLF line endings, so records end with a carriage return; use --text to remove it"
+    return None
+
+
+class JsonRecord(msgspec.Struct, forbid_unknown_fields=True):
+    """A line of `flyq consume -f json`. Topic, partition and offset are ignored."""
+
+    value: Any = msgspec.UNSET
+    key: Any = None
+    headers: list[tuple[str, Any]] | None = None
+    timestamp: int | None = None
+    topic: Any = None
+    partition: Any = None
+    offset: Any = None
+
+
+_JSON = msgspec.json.Decoder(JsonRecord)
+_JSON_OBJECT = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_FIELDS = frozenset(JsonRecord.__struct_fields__)
+_KCAT_FIELDS = frozenset(("topic", "partition", "offset", "tstype", "ts", "broker", "headers", "key", "payload"))
+_NO_VALUE_ADVICE = 'omit -f json to store each line as it is, or write "value": null for a tombstone'
+
+
+def parse_json(line: bytes) -> Message:
+    """Parse a line of `flyq consume -f json` or `kcat -J`. Raises `UsageError`."""
+    try:
+        try:
+            record = _JSON.decode(line)
+        except msgspec.DecodeError:
+            # Concatenated files have byte order marks after the first line too.
+            record = _foreign_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
+    except UnicodeDecodeError:
+        raise UsageError("is not text in UTF-8; save the input as UTF-8") from None
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise UsageError(f"is not a record in JSON: {error}; each line must hold one object in UTF-8") from None
+    if record.value is msgspec.UNSET:
+        if record.key is None and not record.headers:
+            raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
+        record.value = None
+    headers = [(name, _plain("a header", value)) for name, value in record.headers or ()]
+    return Message(_plain("value", record.value), _plain("key", record.key), headers or None, record.timestamp)
+
+
+def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
+    """Convert an object that FlyQ did not write. Data in an unknown field must never turn into a tombstone."""
+    # Fields that are ignored are not decoded, so their content cannot invalidate the line.
+    used = _FIELDS if "value" in raw else _FIELDS | _KCAT_FIELDS
+    fields: dict[str, Any] = {name: msgspec.json.decode(data) if name in used else None for name, data in raw.items()}
+    headers = fields.get("headers")
+    if "payload" in fields and fields.keys() <= _KCAT_FIELDS:
+        fields["value"] = fields["payload"]
+        fields["timestamp"] = None if fields.get("ts") == -1 else fields.get("ts")
+        if isinstance(headers, list) and headers and isinstance(headers[0], str):
+            fields["headers"] = [headers[at : at + 2] for at in range(0, len(headers), 2)]
+    if isinstance(headers, dict):
+        fields["headers"] = list(headers.items())
+    for name in fields:
+        if name in _FIELDS:
+            continue
+        intended = name.strip().lower()
+        if intended in ("key", "value", "headers") and intended not in fields:
+            raise UsageError(f'has the field {name[:100]!r}; write "{intended}"')
+        if "value" not in fields:
+            raise UsageError(f'has no "value" field, and {name[:100]!r} would be lost; {_NO_VALUE_ADVICE}')
+    return msgspec.convert({name: fields[name] for name in fields.keys() & _FIELDS}, JsonRecord)
+
+
+def _plain(what: str, value: Any) -> bytes | None:
+    if value is None:
+        return None
+    if isinstance(value, str):
+        try:
+            return value.encode()
+        except UnicodeEncodeError:
+            raise UsageError(f"{what} holds text that has no UTF-8 form") from None
+    if isinstance(value, dict) and list(value) == ["base64"] and isinstance(value["base64"], str):
+        try:
+            return base64.b64decode(value["base64"], validate=True)
+        except (binascii.Error, ValueError):
+            raise UsageError(f"{what} is not valid base64") from None
+    raise UsageError(f'{what} must be text, null or {{"base64": "..."}}; write JSON inside a record as text')
+
+
+def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes | None]) -> LineParser:
+    """Lines such as `%k:%v`: each literal ends the token before it, the last token takes the rest."""
+    pieces = split_tokens(form)
+    if pieces and isinstance(pieces[-1], bytes):
+        pieces[-1] = pieces[-1].removesuffix(b"\n")
+    pieces = [piece for piece in pieces if piece]
+    tokens = [piece for piece in pieces if isinstance(piece, str)]
+    _check_tokens(form, pieces, tokens)
+
+    def parse(line: bytes) -> Message:
+        found = _match(pieces, line)
+        if found is None:
+            raise UsageError(f"does not fit the format {form!r}")
+        timestamp = found.get("d")
+        if timestamp is not None and not timestamp.isdigit():
+            raise UsageError(f"has the timestamp {timestamp[:40]!r}, which is not a number of milliseconds")
+        return Message(
+            nulled(found.get("v", b"")),
+            nulled(found["k"]) if "k" in found else key,
+            _headers(found.get("h", b"")),
+            None if timestamp is None else int(timestamp[:20]),
+        )
+
+    return parse
+
+
+def _check_tokens(form: str, pieces: list[bytes | str], tokens: list[str]) -> None:
+    if not set(tokens) <= set("kvhd"):
+        raise UsageError(f"-f {form!r}: a record to produce is read from %k, %v, %h and %d only")
+    if "v" not in tokens or len(set(tokens)) != len(tokens):
+        raise UsageError(f"-f {form!r} must name %v, and each token once")
+    if any(isinstance(a, str) and isinstance(b, str) for a, b in pairwise(pieces)):
+        raise UsageError(f"-f {form!r} has two tokens with nothing between them, so nobody can tell them apart")
+
+
+def _match(pieces: list[bytes | str], line: bytes) -> dict[str, bytes] | None:
+    """Token letter to bytes; None when a literal is not there."""
+    found: dict[str, bytes] = {}
+    at, token = 0, ""
+    for piece in pieces:
+        if isinstance(piece, str):
+            token = piece
+            continue
+        end = line.find(piece, at)
+        if end < 0 or (not token and end != at):
+            return None
+        if token:
+            found[token] = line[at:end]
+        at, token = end + len(piece), ""
+    if token:
+        found[token] = line[at:]
+    elif at != len(line):
+        return None
+    return found
+
+
+def _headers(text: bytes) -> list[tuple[str, bytes | None]] | None:
+    """`a=1,b=2`, as `%h` writes them."""
+    if not text:
+        return None
+    return [parse_header(part.decode("utf-8", "surrogateescape")) for part in text.split(b",")]
+
+
+def parse_header(text: str) -> tuple[str, bytes | None]:
+    """`name=value`; a name alone has no value (null). Raises `UsageError`."""
+    name, separator, value = text.partition("=")
+    if not name:
+        raise UsageError(f"a header is name=value, not {text!r}")
+    return name, value.encode("utf-8", "surrogateescape") if separator else None

@@ -1,0 +1,90 @@
+"""What `flyq top` and `flyq exporter` ask a cluster, and what they hold of the answers. What cannot be told now is
+missing from a sample, with the reason; only when no broker answers at all there is none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from flyq.cli.common.topic_names import topics_asked
+from flyq.client.admin.group_calls import GroupCalls
+from flyq.client.admin.live_view import LiveView
+from flyq.host.clock import SystemClock
+from flyq.model.errors import FlyqError
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.protocol.messages.cluster import DescribeClusterResponse, PartitionDescription
+    from flyq.protocol.messages.core import LogInfo
+    from flyq.protocol.messages.offset import GroupInfo, GroupListing
+
+MOST_GROUPS = 1_000
+"""Groups that are described in a sample, those with members first."""
+_GROUPS_SECONDS = 3.0
+"""Offsets are read behind a barrier, which nobody answers while there is no majority."""
+
+
+class Asked(NamedTuple):
+    """Which topics (none = all), and which groups by their ids (None = all)."""
+
+    topics: Sequence[str] = ()
+    regex: bool = False
+    groups: Callable[[bytes], bool] | None = None
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """A look at a cluster. `logs_at`: when logs were asked, in seconds of a clock that never jumps; `health` has a
+    broker's reasons, `silent` those that do not answer, and why."""
+
+    logs_at: float
+    wall_ms: int
+    cluster: DescribeClusterResponse
+    states: list[PartitionDescription]
+    logs: dict[tuple[int, int], LogInfo]
+    health: dict[int, list[str]]
+    silent: dict[int, str]
+    listings: list[GroupListing]
+    groups: dict[bytes, GroupInfo]
+    errors: list[str]
+
+
+async def take_sample(client: Client, asked: Asked) -> Sample:
+    """Raises when no broker can be asked, and `UnknownTopic`."""
+    clock = SystemClock()
+    names: list[str] | None = list(asked.topics) or None
+    if names is not None and asked.regex:
+        names = await topics_asked(client, names, regex=True)
+    errors: list[str] = []
+    view = LiveView.of(client.admin)
+    cluster, told, states, (listings, groups) = await asyncio.gather(
+        client.admin.describe_cluster(),
+        view.health(),
+        client.admin.describe_partitions(names),
+        _groups(client, asked.groups, errors),
+    )
+    silent = {broker: why.message for broker, why in told.items() if isinstance(why, FlyqError)}
+    logs_at, wall_ms = clock.monotonic(), clock.wall_ms()
+    logs = await view.leader_logs(states, silent=frozenset(silent))
+    health = {broker: reasons for broker, reasons in told.items() if not isinstance(reasons, FlyqError)}
+    return Sample(logs_at, wall_ms, cluster, states, logs, health, silent, listings, groups, errors)
+
+
+async def _groups(
+    client: Client, asked: Callable[[bytes], bool] | None, errors: list[str]
+) -> tuple[list[GroupListing], dict[bytes, GroupInfo]]:
+    listings: list[GroupListing] = []
+    try:
+        async with asyncio.timeout(_GROUPS_SECONDS):
+            listings = [one for one in await client.admin.list_groups() if asked is None or asked(one.group)]
+            wanted = sorted(listings, key=lambda listing: not listing.members)[:MOST_GROUPS]
+            expected = {listing.group: listing.partitions for listing in wanted}
+            return listings, await GroupCalls.of(client.admin).describe(expected)
+    except TimeoutError:
+        errors.append(f"groups: the brokers did not tell their offsets within {_GROUPS_SECONDS:g} s")
+    except FlyqError as error:
+        errors.append(f"groups: {error.message}")
+    return listings, {}

@@ -1,0 +1,154 @@
+"""How `flyq top` looks: the same tables on a screen that is drawn again and again, or printed once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from flyq.cli.common.durations import short_seconds
+from flyq.cli.common.output import Column, emit_table, make_table, number_list, shown
+from flyq.model.times import format_time_ms
+
+if TYPE_CHECKING:
+    from rich.console import Group
+
+Row = Mapping[str, Any]
+
+
+def number(value: float) -> str:
+    """`12,345`; rates below ten with a digit behind the point."""
+    return f"{value:,.1f}" if isinstance(value, float) and 0 < value < 10 else f"{value:,.0f}"
+
+
+def megabytes(size: float) -> str:
+    """In 10^6 bytes."""
+    return f"{size / 1e6:,.2f}"
+
+
+def leaders(found: Sequence[Row]) -> str:
+    """`1:2 3:4`: broker and partitions."""
+    return " ".join(f"{one['broker']}:{one['partitions']}" for one in found) or "-"
+
+
+def reasons(found: Sequence[str]) -> str:
+    """In one cell."""
+    return "; ".join(found)
+
+
+BROKERS = (
+    Column("BROKER", "broker", number=True),
+    Column("STATE", "state"),
+    Column("CONTROLLER", "controller", lambda on: "yes" if on else ""),
+    Column("LEADS", "leads", number=True),
+    Column("IN SYNC", "in_sync_of", number=True),
+    Column("RECORDS/S", "records_per_second", number, number=True),
+    Column("MB/S", "bytes_per_second", megabytes, number=True),
+    Column("ATTENTION", "reasons", reasons),
+)
+TOPICS = (
+    Column("TOPIC", "topic"),
+    Column("RECORDS/S", "records_per_second", number, number=True),
+    Column("MB/S", "bytes_per_second", megabytes, number=True),
+    Column("PARTITIONS", "partitions", number=True),
+    Column("LEADERS", "leaders", leaders),
+    Column("LEADERLESS", "leaderless", number=True),
+    Column("IN SYNC", "in_sync_of", number=True),
+    Column("REPLICA LAG", "replica_lag", number, number=True),
+    Column("LAG TIME", "replica_lag_seconds", short_seconds, number=True),
+)
+PARTITIONS = (
+    Column("TOPIC", "topic"),
+    Column("PARTITION", "partition", number=True),
+    Column("LEADER", "leader", number=True),
+    Column("IN SYNC", "isr", number_list),
+    Column("REPLICAS", "replicas", number_list),
+    Column("RECORDS/S", "records_per_second", number, number=True),
+    Column("MB/S", "bytes_per_second", megabytes, number=True),
+    Column("REPLICA LAG", "replica_lag", number, number=True),
+    Column("LAG TIME", "replica_lag_seconds", short_seconds, number=True),
+    Column("ATTENTION", "problems", reasons),
+)
+GROUPS = (
+    Column("GROUP", "group"),
+    Column("STATE", "state"),
+    Column("MEMBERS", "members", number=True),
+    Column("PARTITIONS", "partitions", number=True),
+    Column("LAG", "lag_records", number, number=True),
+    Column("LAG TIME", "lag_seconds", short_seconds, number=True),
+)
+
+
+def head(document: Row) -> list[str]:
+    """The lines above the tables."""
+    live = sum(broker["state"] == "live" for broker in document["brokers"])
+    controller = document["controller"]
+    records, size = document["records_per_second"], document["bytes_per_second"]
+    rate = "throughput not known" if records is None else f"{number(records)} records/s, {megabytes(size or 0)} MB/s"
+    return [
+        f"{format_time_ms(document['at_ms'])}  {live} of {len(document['brokers'])} brokers live, "
+        + ("no broker leads the metadata" if controller is None else f"broker {controller} leads the metadata"),
+        f"{rate} in {document['topics_total']:,} topics, {document['partitions_total']:,} partitions: "
+        f"{document['leaderless']:,} leaderless, {document['under_min_isr']:,} under min ISR, "
+        f"{document['under_replicated']:,} under-replicated",
+    ]
+
+
+def sections(document: Row) -> list[tuple[str, list[dict[str, Any]], Sequence[Column]]]:
+    """(title, rows, columns) of what there is to show."""
+    brokers = [{**row, "in_sync_of": f"{row['in_sync']}/{row['replicas']}"} for row in document["brokers"]]
+    topics = [{**row, "in_sync_of": f"{row['in_sync']}/{row['partitions']}"} for row in document["topics"]]
+    found: list[tuple[str, list[dict[str, Any]], Sequence[Column]]] = [
+        ("", brokers, BROKERS),
+        (_left_out(document, "topics"), topics, TOPICS),
+        (_left_out(document, "partitions"), document["partitions"], PARTITIONS),
+        (_left_out(document, "groups"), document["groups"], GROUPS),
+    ]
+    return [section for section in found if section[1]]
+
+
+def _left_out(document: Row, what: str) -> str:
+    count = document[f"{what}_left_out"]
+    return f"... and {count:,} more {what}" if count else ""
+
+
+def print_once(document: Row) -> None:
+    """As plain tables."""
+    for line in head(document):
+        print(line)
+    for behind, rows, columns in sections(document):
+        print()
+        emit_table(rows, columns)
+        if behind:
+            print(behind)
+    for error in document["errors"]:
+        print(shown(error, str))
+
+
+def screen(document: Row, trouble: str = "") -> Group:
+    """To be drawn; `trouble`: why it is not newer."""
+    from rich.console import Group
+    from rich.text import Text
+
+    parts: list[Any] = [Text(line, no_wrap=True, overflow="ellipsis") for line in head(document)]
+    for behind, rows, columns in sections(document):
+        parts += [Text(""), make_table(rows, columns, one_line=True)]
+        if behind:
+            parts.append(Text(behind, style="dim"))
+    for error in [*document["errors"], *([trouble] if trouble else [])]:
+        parts.append(Text(shown(error, str), style="bold", no_wrap=True, overflow="ellipsis"))
+    return Group(*parts)
+
+
+def room(document: Row, height: int) -> dict[str, int]:
+    """Rows of topics, partitions and groups that fit a screen of so many lines: what one does not need the others
+    get."""
+    wanted = {what: len(document[what]) for what in ("topics", "partitions", "groups")}
+    there = [what for what, count in wanted.items() if count]
+    free = height - len(head(document)) - 2 - len(document["brokers"]) - 1 - len(document["errors"])
+    free -= 3 * len(there)
+    given = dict.fromkeys(wanted, 0)
+    while free > 0 and (hungry := [what for what in there if given[what] < wanted[what]]):
+        for what in hungry[:free]:
+            given[what] += 1
+        free -= min(free, len(hungry))
+    return {what: max(1, count) if wanted[what] else 0 for what, count in given.items()}

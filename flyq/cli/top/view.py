@@ -1,0 +1,231 @@
+"""What `flyq top` shows, computed from two samples: throughput, leaders, in-sync replicas, lag; the busiest or the most
+troubled first. Without I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from flyq.cli.common.group_names import id_text
+from flyq.cli.top.sample import Sample
+from flyq.protocol.messages.cluster import PartitionDescription
+from flyq.protocol.messages.core import LogInfo
+
+THROUGHPUT, TROUBLE, NAME = "throughput", "trouble", "name"
+SORTS = (THROUGHPUT, TROUBLE, NAME)
+
+Row = dict[str, Any]
+Key = tuple[int, int]
+
+
+class Rate(NamedTuple):
+    """Records and bytes a second; None = not known."""
+
+    records: float | None
+    bytes: float | None
+
+
+def rates(before: Sample | None, now: Sample) -> dict[Key, Rate]:
+    """Of each partition: what its leader's log has grown by. A log that has lost its beginning meanwhile tells no
+    bytes: they are taken from the mean size of its records."""
+    found: dict[Key, Rate] = {}
+    seconds = now.logs_at - before.logs_at if before is not None else 0.0
+    if before is None or seconds <= 0:
+        return found
+    for key, log in now.logs.items():
+        old = before.logs.get(key)
+        if old is not None and old.log_end_offset >= 0 and log.log_end_offset >= 0:
+            records = max(0, log.log_end_offset - old.log_end_offset)
+            found[key] = Rate(records / seconds, _bytes(old, log, records) / seconds)
+    return found
+
+
+def _bytes(old: LogInfo, log: LogInfo, records: int) -> float:
+    if log.log_start_offset == old.log_start_offset and log.size >= old.size:
+        return log.size - old.size if records else 0.0
+    there = log.log_end_offset - log.log_start_offset
+    return records * log.size / there if there > 0 else 0.0
+
+
+def total(values: Iterable[float | None]) -> float | None:
+    """The sum of what is known; None when nothing is."""
+    known = [value for value in values if value is not None]
+    return sum(known) if known else None
+
+
+def partition_row(state: PartitionDescription, rate: Rate | None) -> Row:
+    """A partition; `replica_lag` is that of the slowest follower, `replica_lag_seconds` how long it has lacked
+    something."""
+    behind = [follower for follower in state.followers if follower.lag_records >= 0]
+    late = [follower.caught_up_ms for follower in behind if follower.lag_records and follower.caught_up_ms >= 0]
+    return {
+        "topic": state.topic,
+        "partition": state.partition,
+        "leader": state.leader,
+        "replicas": list(state.replicas),
+        "isr": list(state.isr),
+        "records_per_second": None if rate is None else rate.records,
+        "bytes_per_second": None if rate is None else rate.bytes,
+        "replica_lag": max((follower.lag_records for follower in behind), default=None),
+        "replica_lag_seconds": max(late, default=0) / 1000 if behind else None,
+        "problems": [problem.reason for problem in state.problems],
+    }
+
+
+def topic_row(topic: str, rows: Sequence[Row]) -> Row:
+    """A topic from its partitions. `leaders` counts the partitions that each broker leads, `in_sync` those with all
+    replicas in sync."""
+    leaders: dict[int, int] = {}
+    for row in rows:
+        if row["leader"] is not None:
+            leaders[row["leader"]] = leaders.get(row["leader"], 0) + 1
+    return {
+        "topic": topic,
+        "partitions": len(rows),
+        "leaders": [{"broker": broker, "partitions": count} for broker, count in sorted(leaders.items())],
+        "leaderless": sum(row["leader"] is None for row in rows),
+        "in_sync": sum(len(row["isr"]) >= len(row["replicas"]) for row in rows),
+        "records_per_second": total(row["records_per_second"] for row in rows),
+        "bytes_per_second": total(row["bytes_per_second"] for row in rows),
+        "replica_lag": max((row["replica_lag"] for row in rows if row["replica_lag"] is not None), default=None),
+        "replica_lag_seconds": max(
+            (row["replica_lag_seconds"] for row in rows if row["replica_lag_seconds"] is not None), default=None
+        ),
+        "troubled": sum(bool(row["problems"]) for row in rows),
+    }
+
+
+def broker_rows(now: Sample, partitions: Sequence[Row]) -> list[Row]:
+    """Brokers, those that do not answer too. Throughput is of what a broker leads."""
+    rows = []
+    for broker in now.cluster.brokers:
+        led = [row for row in partitions if row["leader"] == broker.broker_id]
+        silent = now.silent.get(broker.broker_id)
+        rows.append(
+            {
+                "broker": broker.broker_id,
+                "state": "fenced" if broker.fenced else "silent" if silent is not None else "live",
+                "controller": broker.broker_id == now.cluster.controller,
+                "leads": broker.leads,
+                "replicas": broker.replicas,
+                "in_sync": broker.in_sync,
+                "records_per_second": total(row["records_per_second"] for row in led),
+                "bytes_per_second": total(row["bytes_per_second"] for row in led),
+                "reasons": now.health.get(broker.broker_id, []) if silent is None else [silent],
+            }
+        )
+    return rows
+
+
+def group_rows(now: Sample, *, every_group: bool = True) -> list[Row]:
+    """Groups with their lag in records, as the leaders' watermarks tell it; null where one is not known, and of groups
+    that were not described. Of the topics looked at; `every_group` False leaves out groups that read none of them."""
+    ends = {(s.topic_id, s.partition): s.high_watermark for s in now.states}
+    rows = []
+    for listing in now.listings:
+        info = now.groups.get(listing.group)
+        lags: list[int | None] = []
+        if info is not None:
+            for entry in info.offsets:
+                key = (entry.topic_id, entry.partition)
+                if key in ends and entry.offset >= 0:
+                    start = now.logs[key].log_start_offset if key in now.logs else 0
+                    lags.append(max(0, ends[key] - max(entry.offset, start)) if ends[key] >= 0 else None)
+        if not lags and not every_group:
+            continue
+        rows.append(
+            {
+                "group": id_text(listing.group),
+                "state": listing.state,
+                "members": listing.members,
+                "partitions": listing.partitions,
+                "lag_records": sum(lag for lag in lags if lag is not None)
+                if info is not None and None not in lags
+                else None,
+                "lag_seconds": None,
+            }
+        )
+    return rows
+
+
+def trouble(row: Row) -> tuple[Any, ...]:
+    """Smaller = worse: of a topic, then of a partition."""
+    return (
+        -row.get("leaderless", int(row["leader"] is None if "leader" in row else 0)),
+        -row.get("troubled", len(row.get("problems", ()))),
+        -(row["replica_lag"] or 0),
+    )
+
+
+def busy(row: Row) -> tuple[Any, ...]:
+    """Smaller = busier."""
+    return (-(row["bytes_per_second"] or 0), -(row["records_per_second"] or 0))
+
+
+def order(sort: str, name: Callable[[Row], Any]) -> Callable[[Row], tuple[Any, ...]]:
+    """The key to sort topics and partitions by."""
+    if sort == TROUBLE:
+        return lambda row: (*trouble(row), *busy(row), name(row))
+    if sort == THROUGHPUT:
+        return lambda row: (*busy(row), *trouble(row), name(row))
+    return lambda row: (name(row),)
+
+
+def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
+    """The key to sort groups by: those that are furthest behind first, and with TROUBLE those without members."""
+    if sort == NAME:
+        return lambda row: (row["group"],)
+    if sort == TROUBLE:
+        return lambda row: (not (row["lag_records"] and not row["members"]), -(row["lag_records"] or 0), row["group"])
+    return lambda row: (-(row["lag_records"] or 0), row["group"])
+
+
+def view(before: Sample | None, now: Sample, *, sort: str, every_partition: bool) -> Row:
+    """The document with all rows, sorted. Of partitions only those with problems, unless `every_partition`."""
+    rate = rates(before, now)
+    partitions = [partition_row(state, rate.get((state.topic_id, state.partition))) for state in now.states]
+    by_topic: dict[str, list[Row]] = {}
+    for row in partitions:
+        by_topic.setdefault(row["topic"], []).append(row)
+    cluster = now.cluster
+    return {
+        "at_ms": now.wall_ms,
+        "seconds": None if before is None else round(now.logs_at - before.logs_at, 3),
+        "cluster_id": cluster.cluster_id,
+        "controller": cluster.controller,
+        "topics_total": cluster.topics,
+        "partitions_total": cluster.partitions,
+        "leaderless": cluster.leaderless,
+        "under_replicated": cluster.under_replicated,
+        "under_min_isr": cluster.under_min_isr,
+        "records_per_second": total(row["records_per_second"] for row in partitions),
+        "bytes_per_second": total(row["bytes_per_second"] for row in partitions),
+        "brokers": broker_rows(now, partitions),
+        "topics": sorted((topic_row(*item) for item in by_topic.items()), key=order(sort, _topic)),
+        "topics_left_out": 0,
+        "partitions": sorted(
+            (row for row in partitions if every_partition or row["problems"]), key=order(sort, _partition)
+        ),
+        "partitions_left_out": 0,
+        "groups": sorted(group_rows(now, every_group=not every_partition), key=group_order(sort)),
+        "groups_left_out": 0,
+        "errors": list(now.errors),
+    }
+
+
+def _topic(row: Row) -> Any:
+    return row["topic"]
+
+
+def _partition(row: Row) -> Any:
+    return row["topic"], row["partition"]
+
+
+def cut(document: Row, rows: Mapping[str, int]) -> Row:
+    """At most so many rows of `topics`, `partitions` and `groups`; how many are left out is told."""
+    found = dict(document)
+    for what, most in rows.items():
+        found[what] = document[what][:most]
+        found[f"{what}_left_out"] = len(document[what]) - len(found[what])
+    return found

@@ -1,0 +1,215 @@
+"""Compaction from the outside: what each copy of a partition has before it, what was done, and asking for it now. Part
+of `Admin`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.cluster.connection import Connection
+from flyq.model.errors import FlyqError, OutcomeUnknown, RequestTimedOut, error_from_code
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.protocol import apis
+from flyq.protocol.messages import compaction as k
+from flyq.protocol.messages.core import PartitionRef
+
+_FIRST_LOOK, _LONGEST_LOOK = 0.05, 1.0
+"""Seconds between two looks at passes that are waited for."""
+_UNDER_WAY = ("running", "queued")
+
+
+class BrokerCompaction(msgspec.Struct, frozen=True):
+    """Compaction of one copy, and the broker that has it. `bytes_per_second` bounds all passes of that broker, 0 = not
+    at all."""
+
+    broker_id: int
+    info: k.CompactionInfo
+    bytes_per_second: int = 0
+
+
+class CompactionOutcome(msgspec.Struct):
+    """What became of the wish to compact one copy. `attempt` 0 = nothing was begun, `reason` says why. `done` is the
+    pass, once it was waited for."""
+
+    broker_id: int
+    topic: str
+    partition: int
+    attempt: int = 0
+    state: str = ""
+    reason: str = ""
+    cleanable_bytes: int = 0
+    pass_bytes: int = 0
+    pass_segments: int = 0
+    done: k.CompactionPass | None = None
+    error: FlyqError | None = None
+
+
+class CompactionAdmin(ClusterAdmin):
+    """See the module."""
+
+    async def describe_compaction(
+        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False, raise_errors: bool = True
+    ) -> list[BrokerCompaction]:
+        """Of every copy of the partitions of these topics (None = all): what is dirty, what of it may be compacted and
+        what not and why, what was done since its broker started. Raises `UnknownTopic`, and `BrokerUnreachable` when a
+        broker does not answer; with `raise_errors=False` its copies are left out."""
+        found: list[BrokerCompaction] = []
+        answers = await self.compaction_by_broker(topics, compacted_only=compacted_only)
+        failed = [answer for answer in answers.values() if isinstance(answer, FlyqError)]
+        if failed and (raise_errors or len(failed) == len(answers)):
+            raise failed[0]
+        for answer in answers.values():
+            found += [] if isinstance(answer, FlyqError) else answer
+        return sorted(found, key=lambda one: (one.info.topic, one.info.partition, one.broker_id))
+
+    async def compaction_by_broker(
+        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False
+    ) -> dict[int, list[BrokerCompaction] | FlyqError]:
+        """The same, as each broker tells it of its own copies, or why it does not."""
+        names = None if topics is None else list(dict.fromkeys(topics))
+        request = k.DescribeCompactionRequest(names, compacted_only=compacted_only)
+
+        async def ask(connection: Connection) -> list[BrokerCompaction]:
+            found: list[BrokerCompaction] = []
+            wanted = request
+            while True:
+                response, _ = await self._cluster.request(
+                    connection, apis.DESCRIBE_COMPACTION, wanted, k.DescribeCompactionResponse, timeout=self._aside
+                )
+                broker, limit = connection.hello.broker_id, response.bytes_per_second
+                found += [BrokerCompaction(broker, info, limit) for info in response.partitions]
+                if response.next_page is None:
+                    return found
+                wanted = msgspec.structs.replace(wanted, after=response.next_page)
+
+        return await self.ask_brokers(ask)
+
+    async def run_compaction(
+        self,
+        topics: Iterable[str] | None = None,
+        *,
+        partitions: Collection[int] | None = None,
+        brokers: Collection[int] | None = None,
+        wait: bool = False,
+        wait_seconds: float | None = None,
+        validate_only: bool = False,
+    ) -> list[CompactionOutcome]:
+        """Compact the copies of these topics' partitions (None = of all compacted topics) now, all that may be,
+        whatever min.cleanable.dirty.ratio says; within each broker's bandwidth, nothing younger than
+        min.compaction.lag. With `wait` it returns when the passes are over, or after `wait_seconds`. Each copy's
+        outcome has its `error`. Raises `UnknownTopic`, and `BrokerUnreachable` when no broker answers."""
+        copies = await self.describe_compaction(topics, compacted_only=topics is None, raise_errors=False)
+        by_broker: dict[int, list[k.CompactionInfo]] = {}
+        for one in copies:
+            if (brokers is None or one.broker_id in brokers) and (
+                partitions is None or one.info.partition in partitions
+            ):
+                by_broker.setdefault(one.broker_id, []).append(one.info)
+        loop = asyncio.get_running_loop()
+        deadline = None if wait_seconds is None else loop.time() + wait_seconds
+        rounds = [
+            self._run_on(broker_id, infos, deadline, wait=wait and not validate_only, validate_only=validate_only)
+            for broker_id, infos in by_broker.items()
+        ]
+        found = [outcome for outcomes in await asyncio.gather(*rounds) for outcome in outcomes]
+        return sorted(found, key=lambda one: (one.topic, one.partition, one.broker_id))
+
+    async def _run_on(
+        self,
+        broker_id: int,
+        infos: list[k.CompactionInfo],
+        deadline: float | None,
+        *,
+        wait: bool,
+        validate_only: bool,
+    ) -> list[CompactionOutcome]:
+        async def ask(connection: Connection) -> list[k.CompactionAccepted]:
+            accepted: list[k.CompactionAccepted] = []
+            for at in range(0, len(infos), MAX_PARTITIONS_PER_REQUEST):
+                some = infos[at : at + MAX_PARTITIONS_PER_REQUEST]
+                request = k.RunCompactionRequest(_refs(some), validate_only)
+                response, _ = await self._cluster.request(
+                    connection, apis.RUN_COMPACTION, request, k.RunCompactionResponse, timeout=self._aside
+                )
+                accepted += response.partitions
+            return accepted
+
+        answer = (await self.ask_brokers(ask, [broker_id]))[broker_id]
+        outcomes = [CompactionOutcome(broker_id, info.topic, info.partition) for info in infos]
+        pending: dict[tuple[int, int], CompactionOutcome] = {}
+        for at, outcome in enumerate(outcomes):
+            if isinstance(answer, FlyqError):
+                outcome.error = answer
+                continue
+            _take(outcome, answer[at])
+            if outcome.attempt:
+                pending[infos[at].topic_id, infos[at].partition] = outcome
+        if wait:
+            await self._wait_for(broker_id, pending, deadline)
+        return outcomes
+
+    async def _wait_for(
+        self, broker_id: int, pending: dict[tuple[int, int], CompactionOutcome], deadline: float | None
+    ) -> None:
+        pause, loop = _FIRST_LOOK, asyncio.get_running_loop()
+        while pending:
+            if deadline is not None and loop.time() >= deadline:
+                for outcome in pending.values():
+                    outcome.error = RequestTimedOut("the pass is not over yet; it goes on")
+                return
+            await asyncio.sleep(pause)
+            pause = min(_LONGEST_LOOK, pause * 1.5)
+            some = list(pending)[:MAX_PARTITIONS_PER_REQUEST]
+            infos = await self._look(broker_id, [PartitionRef(*key) for key in some])
+            for at, key in enumerate(some):
+                if _is_over(pending[key], infos if isinstance(infos, FlyqError) else infos[at]):
+                    del pending[key]
+
+    async def _look(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
+        async def ask(connection: Connection) -> list[k.CompactionInfo]:
+            response, _ = await self._cluster.request(
+                connection,
+                apis.DESCRIBE_COMPACTION,
+                k.DescribeCompactionRequest(partitions=refs),
+                k.DescribeCompactionResponse,
+                timeout=self._aside,
+            )
+            return response.partitions
+
+        return (await self.ask_brokers(ask, [broker_id]))[broker_id]
+
+
+def _refs(infos: Iterable[k.CompactionInfo]) -> list[PartitionRef]:
+    return [PartitionRef(info.topic_id, info.partition) for info in infos]
+
+
+def _take(outcome: CompactionOutcome, accepted: k.CompactionAccepted) -> None:
+    fields: Mapping[str, Any] = {name: getattr(accepted, name) for name in _COPIED}
+    for name, value in fields.items():
+        setattr(outcome, name, value)
+    if accepted.error:
+        outcome.error = error_from_code(accepted.error, accepted.message, accepted.details)
+
+
+_COPIED = ("attempt", "state", "reason", "cleanable_bytes", "pass_bytes", "pass_segments")
+
+
+def _is_over(outcome: CompactionOutcome, info: k.CompactionInfo | FlyqError) -> bool:
+    """Is the attempt that was asked for done? Then `outcome` has what came of it."""
+    if isinstance(info, FlyqError):
+        outcome.error = info
+    elif info.error:
+        outcome.error = error_from_code(info.error, info.message, info.details)
+    elif info.attempts >= outcome.attempt:
+        outcome.state, outcome.reason, outcome.done = info.state, info.reason, info.last
+        if info.failure:
+            outcome.error = FlyqError(info.failure)
+    elif info.state not in _UNDER_WAY:
+        outcome.error = OutcomeUnknown("the broker has forgotten the pass, it was restarted: ask again")
+    else:
+        return False
+    return True

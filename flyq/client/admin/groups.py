@@ -1,0 +1,279 @@
+"""Consumer groups from the outside: what there is, who works in them, how far they are, and what operators change.
+Part of `Admin`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeAlias
+
+import msgspec
+
+from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.consumer.lag import Lag, lag_of
+from flyq.client.group.offsets import as_offset, as_partition, fetch_committed
+from flyq.client.records import OffsetAndMetadata
+from flyq.client.settings import id_bytes
+from flyq.model.errors import (
+    FlyqError,
+    InvalidRequest,
+    NotAvailable,
+    UsageError,
+    error_from_code,
+)
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
+from flyq.protocol import apis
+from flyq.protocol.messages import offset as o
+from flyq.protocol.messages.core import MetadataRequest, MetadataResponse, Result, TopicInfo
+
+GroupName: TypeAlias = str | bytes
+EXPORT_FORMAT = 1
+_GRACE = 2.0
+
+
+class GroupMemberInfo(msgspec.Struct, frozen=True):
+    """A member. `away`: a static one that left and may come back."""
+
+    member: bytes
+    instance: bytes | None
+    client_id: str
+    host: str
+    epoch: int
+    topics: list[str]
+    assigned: list[TopicPartition]
+    away: bool
+
+
+class GroupDescription(msgspec.Struct, frozen=True):
+    """A group. `offsets` of topics that exist; `error` instead of everything else when there is none such."""
+
+    group: bytes
+    state: str = ""
+    coordinator: int = -1
+    configs: dict[str, str] = {}
+    members: list[GroupMemberInfo] = []
+    offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+    error: FlyqError | None = None
+
+
+class GroupAdmin(ClusterAdmin):
+    """See the module. Group ids are text or bytes."""
+
+    # -- questions ----------------------------------------------------------------------------------------
+
+    async def list_groups(self) -> list[o.GroupListing]:
+        """All groups, in the order of their ids (bytes)."""
+        found: list[o.GroupListing] = []
+        while True:
+            after = found[-1].group if found else b""
+            page: o.ListGroupsResponse = await self._ask(
+                apis.LIST_GROUPS, o.ListGroupsRequest(after), o.ListGroupsResponse
+            )
+            found += page.groups
+            if not page.more or not page.groups:
+                return found
+
+    async def describe_groups(
+        self, groups: Iterable[GroupName], *, raise_errors: bool = True
+    ) -> dict[bytes, GroupDescription]:
+        """Members, assignment, committed offsets and configuration. Raises `UnknownGroup`, or gives it as `error`."""
+        ids = _ids(groups)
+        infos: list[o.GroupInfo] = []
+        while len(infos) < len(ids):  # an answer may be of fewer groups than it was asked for
+            request = o.DescribeGroupsRequest(ids[len(infos) : len(infos) + MAX_GROUPS_PER_REQUEST])
+            answer: o.DescribeGroupsResponse = await self._ask(apis.DESCRIBE_GROUPS, request, o.DescribeGroupsResponse)
+            if not answer.groups:
+                raise NotAvailable("the broker describes no groups")
+            infos += answer.groups
+        names = await self._topic_names()
+        found = {group: _described(group, info, names) for group, info in zip(ids, infos, strict=True)}
+        for described in found.values():
+            if raise_errors and described.error is not None:
+                raise described.error
+        return found
+
+    async def group_offsets(self, group: GroupName) -> dict[TopicPartition, OffsetAndMetadata]:
+        """All that the group has committed, as it is after the call began."""
+        found = await fetch_committed(self._cluster, id_bytes("group", group), None)
+        names = await self._topic_names()
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        for (topic_id, partition), entry in found.items():
+            offset = as_offset(entry)
+            if topic_id in names and offset is not None:
+                offsets[TopicPartition(names[topic_id], partition)] = offset
+        return offsets
+
+    async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
+        """How far the group is behind the end of what it has committed for: records and seconds."""
+        offsets = await self.group_offsets(group)
+        return await lag_of(self._cluster, {tp: offset.offset for tp, offset in offsets.items()})
+
+    async def _topic_names(self) -> dict[int, str]:
+        return {topic.topic_id: topic.name for topic in await self.list_topics()}
+
+    async def list_topics(self) -> list[TopicInfo]:
+        """All topics with their partitions, leaders and replicas, by name."""
+        found: list[TopicInfo] = []
+        page = ""
+        while True:
+            response = await self._ask(apis.METADATA, MetadataRequest(after=page), MetadataResponse)
+            found += response.topics
+            page = response.next_page
+            if not page:
+                return found
+
+    # -- changes ------------------------------------------------------------------------------------------
+
+    async def delete_groups(
+        self,
+        groups: Iterable[GroupName],
+        *,
+        dry_run: bool = False,
+        timeout_ms: int = 30_000,
+        raise_errors: bool = True,
+    ) -> dict[bytes, FlyqError | None]:
+        """Delete groups without members, with all their offsets; why not, for each. Raises `GroupHasMembers`,
+        `UnknownGroup`."""
+        ids = _ids(groups)
+        found: dict[bytes, FlyqError | None] = {}
+        for at in range(0, len(ids), MAX_GROUPS_PER_REQUEST):
+            part = ids[at : at + MAX_GROUPS_PER_REQUEST]
+            request = o.DeleteGroupsRequest(part, timeout_ms, dry_run)
+            answer: o.GroupResults = await self._once(apis.DELETE_GROUPS, request, o.GroupResults, timeout_ms)
+            found |= {group: _error(result) for group, result in zip(part, answer.groups, strict=True)}
+        for error in found.values():
+            if raise_errors and error is not None:
+                raise error
+        return found
+
+    async def remove_group_members(
+        self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int = 30_000
+    ) -> int:
+        """Put members out of the group (none named = all); those that live hear it and may join again. How many are on
+        their way out. Raises `UnknownGroup` and what hinders finding the coordinator."""
+        group_id, named = id_bytes("group", group), list(members)
+
+        async def attempt() -> int:
+            found: o.FindCoordinatorResponse = await self._cluster.ask_any(
+                apis.FIND_COORDINATOR, o.FindCoordinatorRequest(group_id), o.FindCoordinatorResponse
+            )
+            if (error := _error(found)) is not None:
+                raise error
+            if found.coordinator not in self._cluster.cache.brokers:
+                await self._cluster.refresh(())
+            connection = await self._cluster.connection(found.coordinator)
+            request = o.RemoveMembersRequest(group_id, named, timeout_ms)
+            answer, _ = await self._cluster.request(
+                connection, apis.REMOVE_MEMBERS, request, o.RemoveMembersResponse, timeout=timeout_ms / 1000 + _GRACE
+            )
+            if (error := _error(answer)) is not None:
+                raise error
+            return answer.removed
+
+        removed: int = await self._cluster.retrying(attempt, timeout=timeout_ms / 1000)
+        return removed
+
+    async def reset_group_offsets(
+        self,
+        group: GroupName,
+        offsets: Mapping[TopicPartition, int | OffsetAndMetadata | None],
+        *,
+        dry_run: bool = False,
+        timeout_ms: int = 30_000,
+    ) -> None:
+        """Set what the group has committed (None = take it away); all or nothing, only without members; makes the
+        group. Raises `GroupHasMembers`, `UnknownTopic`, `UnknownPartition`, `OffsetConflict`. At most 5,000 at once."""
+        if not 1 <= len(offsets) <= MAX_COMMIT_ENTRIES:
+            raise UsageError(f"a reset is of 1 to {MAX_COMMIT_ENTRIES} partitions, not of {len(offsets)}")
+        parts = []
+        for tp, wanted in offsets.items():
+            view = await self._cluster.topic(tp[0])
+            offset = OffsetAndMetadata(wanted) if isinstance(wanted, int) else wanted
+            if offset is None:
+                parts.append(o.ResetPartition(view.topic_id, tp[1]))
+                continue
+            p = as_partition((view.topic_id, tp[1]), offset, None)
+            parts.append(o.ResetPartition(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata))
+        request = o.ResetOffsetsRequest(id_bytes("group", group), parts, timeout_ms, dry_run)
+        await self._one(apis.RESET_OFFSETS, request, timeout_ms)
+
+    async def alter_group(
+        self,
+        group: GroupName,
+        set: Mapping[str, Any] | None = None,
+        remove: Iterable[str] = (),
+        *,
+        timeout_ms: int = 30_000,
+    ) -> None:
+        """Configure a group: `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms`,
+        `max.members`. Raises `InvalidConfig`, `UnknownGroup`."""
+        configs = {key: str(value) for key, value in (set or {}).items()}
+        request = o.AlterGroupRequest(id_bytes("group", group), configs, list(remove), timeout_ms)
+        await self._one(apis.ALTER_GROUP, request, timeout_ms)
+
+    async def _one(self, api: apis.Api, request: Any, timeout_ms: int) -> None:
+        result: o.GroupResult = await self._once(api, request, o.GroupResult, timeout_ms)
+        if (error := _error(result)) is not None:
+            raise error
+
+    # -- export and import --------------------------------------------------------------------------------
+
+    async def export_group_offsets(self, group: GroupName) -> dict[str, Any]:
+        """What the group has committed, as plain data for a file; `import_group_offsets` takes it."""
+        offsets = await self.group_offsets(group)
+        return {
+            "format": EXPORT_FORMAT,
+            "group": id_bytes("group", group).decode("utf-8", "surrogateescape"),
+            "offsets": [
+                {"topic": tp.topic, "partition": tp.partition, "offset": at.offset, "metadata": at.metadata}
+                for tp, at in sorted(offsets.items())
+            ],
+        }
+
+    async def import_group_offsets(
+        self, data: Mapping[str, Any], group: GroupName | None = None, *, dry_run: bool = False
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Set the offsets of an export, for its group or another one. What was set. Raises `InvalidRequest` when the
+        data are no export, and as `reset_group_offsets`."""
+        try:
+            if data["format"] != EXPORT_FORMAT:
+                raise InvalidRequest(f"the export has format {data['format']!r}; this FlyQ reads {EXPORT_FORMAT}")
+            offsets = {
+                TopicPartition(str(e["topic"]), int(e["partition"])): OffsetAndMetadata(
+                    int(e["offset"]), str(e.get("metadata", ""))
+                )
+                for e in data["offsets"]
+            }
+            name: GroupName = data["group"] if group is None else group
+        except (KeyError, TypeError, ValueError) as error:
+            raise InvalidRequest(f"these are no exported offsets: {error!r}") from None
+        await self.reset_group_offsets(name, offsets, dry_run=dry_run)
+        return offsets
+
+
+def _ids(groups: Iterable[GroupName]) -> list[bytes]:
+    if isinstance(groups, str | bytes):
+        raise UsageError("groups are given as a list of ids")
+    return list(dict.fromkeys(id_bytes("group", group) for group in groups))
+
+
+def _error(result: Result) -> FlyqError | None:
+    return error_from_code(result.error, result.message, result.details) if result.error else None
+
+
+def _described(group: bytes, info: o.GroupInfo, names: Mapping[int, str]) -> GroupDescription:
+    if (error := _error(info)) is not None:
+        return GroupDescription(group, error=error)
+    members = [
+        GroupMemberInfo(
+            m.member, m.instance, m.client_id, m.host, m.epoch, m.topics,
+            [TopicPartition(names[topic_id], number) for topic_id, number in m.assigned if topic_id in names], m.away,
+        )
+        for m in info.members
+    ]  # fmt: skip
+    offsets = {
+        TopicPartition(names[e.topic_id], e.partition): offset
+        for e in info.offsets
+        if e.topic_id in names and (offset := as_offset(e)) is not None
+    }
+    return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets)

@@ -1,0 +1,160 @@
+"""Indexes of every replica: state, checks against the log, rebuilding. Part of `Admin`."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Collection, Iterable, Sequence
+
+import msgspec
+
+from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.cluster.connection import Connection
+from flyq.model.errors import FlyqError, error_from_code
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
+from flyq.protocol import apis
+from flyq.protocol.messages import index as i
+from flyq.protocol.messages.cluster import PartitionDescription
+from flyq.protocol.messages.core import PartitionRef
+
+VERIFY_BYTES = 64 * MIB
+"""Of log are read for one answer."""
+VERIFY_SECONDS = 60.0
+"""One answer may take that long: a slow disk reads its part."""
+
+
+class BrokerIndex(msgspec.Struct, frozen=True):
+    """An index of a replica, and the broker that holds it. `index.kind` is `offset,time` or a field."""
+
+    broker_id: int
+    index: i.IndexInfo
+
+
+class IndexCheck(msgspec.Struct, frozen=True):
+    """What was found wrong with an index of a replica; `error`: why it could not be checked to the end."""
+
+    broker_id: int
+    topic: str
+    partition: int
+    faults: list[i.IndexGap]
+    error: FlyqError | None = None
+    kind: str = i.OFFSETS_AND_TIMES
+
+
+class IndexRebuild(msgspec.Struct, frozen=True):
+    """So many segments of a replica are being indexed anew, and so many of its secondary indexes, or why not."""
+
+    broker_id: int
+    topic: str
+    partition: int
+    segments: int
+    error: FlyqError | None = None
+    secondary: int = 0
+
+
+class IndexAdmin(ClusterAdmin):
+    """See the module. Every call is about all replicas of the partitions that are named."""
+
+    async def describe_indexes(self, states: Sequence[PartitionDescription]) -> list[BrokerIndex]:
+        """The indexes of these partitions, as `describe_partitions` gave them: strategy, density, what is stale and
+        for how long, gaps and why. An `error` of one stands in it; a broker that does not answer leaves its replicas
+        out."""
+
+        async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.IndexInfo]:
+            found: list[i.IndexInfo] = []
+            while refs:
+                request = i.DescribeIndexesRequest(refs)
+                response, _ = await self._cluster.request(
+                    connection, apis.DESCRIBE_INDEXES, request, i.DescribeIndexesResponse, timeout=self._aside
+                )
+                found += response.indexes
+                answered = {(index.topic_id, index.partition) for index in response.indexes}
+                refs = [ref for ref in refs if (ref.topic_id, ref.partition) not in answered] if answered else []
+            return found
+
+        found: list[BrokerIndex] = []
+        for broker_id, refs in _by_broker(states):
+            answer = (await self.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
+            if not isinstance(answer, FlyqError):
+                found += [BrokerIndex(broker_id, index) for index in answer]
+        return found
+
+    async def verify_indexes(
+        self, states: Sequence[PartitionDescription], kinds: Collection[str] = ()
+    ) -> list[IndexCheck]:
+        """Compare the indexes of these partitions (only `kinds`, if any) with their logs, on every broker that holds
+        one, side by side. This reads all of the logs, once for each index. An index with a fault is built again by
+        itself."""
+        wanted = [
+            (broker, state, i.OFFSETS_AND_TIMES)
+            for state in states
+            for broker in state.replicas
+            if not kinds or i.OFFSETS_AND_TIMES in kinds
+        ]
+        by_id = {(state.topic_id, state.partition): state for state in states}
+        for found in await self.describe_indexes(states):
+            index = found.index
+            if index.kind != i.OFFSETS_AND_TIMES and (not kinds or index.kind in kinds):
+                wanted.append((found.broker_id, by_id[index.topic_id, index.partition], index.kind))
+        limit = asyncio.Semaphore(4)
+
+        async def one(broker_id: int, state: PartitionDescription, kind: str) -> IndexCheck:
+            check = IndexCheck(broker_id, state.topic, state.partition, [], kind=kind)
+            async with limit:
+                try:
+                    await self._verify(broker_id, state, kind, check.faults)
+                except FlyqError as error:
+                    return msgspec.structs.replace(check, error=error)
+            return check
+
+        return list(await asyncio.gather(*(one(*each) for each in wanted)))
+
+    async def _verify(self, broker_id: int, state: PartitionDescription, kind: str, faults: list[i.IndexGap]) -> None:
+        offset = 0
+        while offset >= 0:
+            connection = await self._cluster.connection(broker_id)
+            request = i.VerifyIndexesRequest(state.topic_id, state.partition, offset, VERIFY_BYTES, kind)
+            response, _ = await self._cluster.request(
+                connection, apis.VERIFY_INDEXES, request, i.VerifyIndexesResponse, timeout=VERIFY_SECONDS
+            )
+            faults += response.faults
+            offset = response.next_offset
+
+    async def rebuild_indexes(
+        self, states: Sequence[PartitionDescription], kinds: Sequence[str] = ()
+    ) -> list[IndexRebuild]:
+        """Let every broker build the indexes of its replicas of these partitions anew (only `kinds`, if any), in the
+        background; `describe_indexes` shows how many segments are left."""
+        names = {(state.topic_id, state.partition): state.topic for state in states}
+
+        async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.RebuildResult]:
+            request = i.RebuildIndexesRequest(refs, list(kinds))
+            response, _ = await self._cluster.request(
+                connection, apis.REBUILD_INDEXES, request, i.RebuildIndexesResponse, timeout=self._aside
+            )
+            return response.partitions
+
+        found: list[IndexRebuild] = []
+        for broker_id, refs in _by_broker(states):
+            answer = (await self.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
+            if isinstance(answer, FlyqError):
+                found += [IndexRebuild(broker_id, names[r.topic_id, r.partition], r.partition, 0, answer) for r in refs]
+                continue
+            for result in answer:
+                error = error_from_code(result.error, result.message, result.details) if result.error else None
+                name = names[result.topic_id, result.partition]
+                found.append(IndexRebuild(broker_id, name, result.partition, result.segments, error, result.secondary))
+        return found
+
+
+def _by_broker(states: Iterable[PartitionDescription]) -> list[tuple[int, list[PartitionRef]]]:
+    """The replicas of each broker, in portions of a request."""
+    refs: dict[int, list[PartitionRef]] = {}
+    for state in states:
+        for broker in state.replicas:
+            refs.setdefault(broker, []).append(PartitionRef(state.topic_id, state.partition))
+    return [
+        (broker, found[at : at + MAX_PARTITIONS_PER_REQUEST])
+        for broker, found in sorted(refs.items())
+        for at in range(0, len(found), MAX_PARTITIONS_PER_REQUEST)
+    ]

@@ -1,0 +1,1 @@
+"""Broker connections and cluster metadata."""

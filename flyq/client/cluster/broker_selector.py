@@ -1,0 +1,60 @@
+"""In which order a client tries brokers when any of them will do.
+
+Brokers that are to be avoided or that keep silent come last, open connections before those that must be made, whoever
+was asked longest ago first: a client never stays with a broker that is dead, paused or behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from random import Random
+
+from flyq.client.cluster.bootstrap import Address
+
+PATIENCE = 0.5
+"""Seconds after which a broker that does not answer is no longer waited for alone."""
+
+
+class Roads:
+    """Pure; time is an argument. `random` decides among those that are equal."""
+
+    def __init__(self, random: Random, request_seconds: float) -> None:
+        self._random = random
+        self.patience = min(PATIENCE, request_seconds / 4)
+        self._asked: dict[int, float] = {}
+        self._unanswered: dict[int, float] = {}
+
+    def asked(self, broker: int, now: float) -> None:
+        """A question goes to the broker."""
+        self._asked[broker] = now
+        self._unanswered.setdefault(broker, now)
+
+    def answered(self, broker: int) -> None:
+        """It has answered, or is connected anew."""
+        self._unanswered.pop(broker, None)
+
+    def heard(self, broker: int, at: float) -> None:
+        """Something came from it at that time: perhaps the answer to a question that nobody waits for any more."""
+        if self._unanswered.get(broker, at) < at:
+            del self._unanswered[broker]
+
+    def is_silent(self, broker: int, now: float) -> bool:
+        """Was it asked a while ago and has not answered?"""
+        return now - self._unanswered.get(broker, now) >= self.patience
+
+    def order(self, brokers: Iterable[int], is_open: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
+        """Every broker once."""
+        mixed = list(brokers)
+        self._random.shuffle(mixed)
+
+        def rank(broker: int) -> tuple[bool, bool, bool, float]:
+            return broker in avoid, self.is_silent(broker, now), broker not in is_open, self._asked.get(broker, 0.0)
+
+        return sorted(mixed, key=rank)
+
+    def addresses(self, bootstrap: Sequence[Address], known: Iterable[Address]) -> list[Address]:
+        """Addresses that no known broker has."""
+        taken = set(known)
+        left = [address for address in bootstrap if address not in taken]
+        self._random.shuffle(left)
+        return left

@@ -1,0 +1,416 @@
+"""Connections to the cluster's brokers and the metadata that says who leads what.
+
+One connection per broker, made when it is needed and made again after it broke, with backoff between attempts. What
+any broker can answer is asked of one after the other, without waiting for one that keeps silent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from random import Random
+from typing import Any, TypeVar
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.bootstrap import Address
+from flyq.client.cluster.broker_selector import Roads
+from flyq.client.cluster.connection import Connection, Connector
+from flyq.client.cluster.hedging import AllFailed, Answered, answers_of, first_of
+from flyq.client.cluster.leader_watch import LeaderWatch
+from flyq.client.cluster.metadata import MetadataCache, TopicView
+from flyq.client.cluster.refresher import Refresher
+from flyq.client.event_loop import check_loop
+from flyq.client.events import Notifier
+from flyq.client.producer.sequences import Identity
+from flyq.client.settings import ClientSettings
+from flyq.model.errors import (
+    BrokerUnreachable,
+    ClientClosed,
+    FlyqError,
+    InvalidName,
+    MetadataError,
+    RequestTimedOut,
+    UnknownTopic,
+    UnsupportedVersion,
+)
+from flyq.model.names import check_topic_name
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.messages.core import Message
+
+M = TypeVar("M", bound=Message)
+T = TypeVar("T")
+
+
+class _Link:
+    """The road to one broker."""
+
+    __slots__ = ("broker_id", "connection", "failures", "not_before", "opening")
+
+    def __init__(self, broker_id: int) -> None:
+        self.broker_id = broker_id
+        self.connection: Connection | None = None
+        self.opening: asyncio.Task[Connection] | None = None
+        self.failures = 0
+        self.not_before = 0.0
+
+
+class Cluster:
+    """Shared by all producers and consumers of a client. Runs in one event loop."""
+
+    def __init__(
+        self,
+        bootstrap: Iterable[Address],
+        settings: ClientSettings,
+        connector: Connector,
+        *,
+        random: Random | None = None,
+        events: Notifier | None = None,
+    ) -> None:
+        self.settings = settings
+        self.cache = MetadataCache()
+        self.events = events or Notifier()
+        self.random = random or Random()
+        self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
+        self.spare_identities: list[Identity] = []
+        """Left by closed producers for the next ones."""
+        self.on_replaced: set[Callable[[FlyqError], None]] = set()
+        """Called whenever another cluster is found in place of this one."""
+        self._bootstrap = tuple(bootstrap)
+        self._connector = connector
+        self._links: dict[int, _Link] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._loop = asyncio.get_running_loop()
+        self._roads = Roads(self.random, settings.request_timeout_ms / 1000)
+        self._refresher = Refresher(self)
+        self.watch = LeaderWatch(self, settings.request_timeout_ms / 1000)
+        self._unreachable = False
+        self._replaced = False
+        self._closed = False
+
+    # -- life ---------------------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Reach one broker and learn who the others are. Raises `BrokerUnreachable` naming every address tried."""
+        await self.refresh(())
+        self.spawn(self._age(), "flyq-metadata")
+
+    async def aclose(self) -> None:
+        """Close all connections, within `close_timeout_ms`."""
+        if self._closed:
+            return
+        self._closed = True
+        for task in self._tasks:
+            task.cancel()
+        connections = [link.connection for link in self._links.values() if link.connection is not None]
+        closing = [asyncio.ensure_future(connection.aclose()) for connection in connections]
+        try:
+            if waiting := [*self._tasks, *closing]:
+                await asyncio.wait(waiting, timeout=self.settings.close_timeout_ms / 1000)
+        finally:
+            for connection in connections:
+                if not connection.is_closed:
+                    connection.abort()
+            for task in closing:
+                task.cancel()
+        self._links.clear()
+        self.events.emit("closed", "the client is closed")
+
+    def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
+        """A background task that ends with the client; its failure is not lost on anybody who awaits it."""
+        # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
+        task: asyncio.Task[Any] = asyncio.Task(work, loop=self._loop, name=name)
+        self._tasks.add(task)
+        task.add_done_callback(self._done)
+        return task
+
+    def _done(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # looked at, so that asyncio does not complain when nobody awaits it
+
+    def check_open(self) -> None:
+        """Raise `ClientClosed` after `aclose`, and `UsageError` in another event loop."""
+        if self._closed:
+            raise ClientClosed("the client is closed")
+        check_loop(self._loop)
+
+    def check_loop(self) -> None:
+        """Raise `UsageError` if the client is open and the caller runs in another event loop."""
+        if not self._closed:
+            check_loop(self._loop)
+
+    # -- connections --------------------------------------------------------------------------------------
+
+    def ready_connection(self, broker_id: int) -> Connection | None:
+        """The open connection to a broker, if there is one."""
+        link = self._links.get(broker_id)
+        if link is None or link.connection is None or not _is_usable(link.connection):
+            return None
+        return link.connection
+
+    def open_soon(self, broker_id: int) -> asyncio.Task[Connection]:
+        """Connect to a broker in the background, after the backoff of its last failure."""
+        link = self._links.setdefault(broker_id, _Link(broker_id))
+        if link.opening is None:
+            link.opening = self.spawn(self._open(link), f"flyq-connect-{broker_id}")
+        return link.opening
+
+    async def connection(self, broker_id: int) -> Connection:
+        """A connection to a broker. Raises `BrokerUnreachable` and what the address answered."""
+        self.check_open()
+        ready = self.ready_connection(broker_id)
+        return ready if ready is not None else await asyncio.shield(self.open_soon(broker_id))
+
+    async def any_connection(self, avoid: frozenset[int] = frozenset()) -> Connection:
+        """A connection to whichever broker answers, those of `avoid` last. Raises `BrokerUnreachable` naming every
+        address and what came back from it."""
+        self.check_open()
+        return await self._first(self._ways(avoid))
+
+    async def ask_any(
+        self,
+        api: Api,
+        message: Message,
+        response: type[M],
+        *,
+        avoid: frozenset[int] = frozenset(),
+        accept: Callable[[int, Message], None] | None = None,
+    ) -> M:
+        """What any broker can answer, from the first that does; one that keeps silent is not waited for, so more than
+        one may be asked. `accept` raises for an answer that is not good enough. Raises as `any_connection`, or what
+        the last broker answered."""
+        self.check_open()
+
+        async def ask(way: Callable[[], Awaitable[Connection]]) -> M:
+            connection = await way()
+            broker = connection.hello.broker_id
+            self._roads.asked(broker, self._loop.time())
+            try:
+                answer, _ = await self.request(connection, api, message, response)
+                self._roads.answered(broker)
+                if accept is not None:
+                    accept(broker, answer)
+            except FlyqError as error:
+                raise Answered(error) from None
+            return answer
+
+        return await self._first([functools.partial(ask, way) for way in self._ways(avoid)])
+
+    async def _first(self, ways: Sequence[Callable[[], Awaitable[T]]]) -> T:
+        try:
+            found = await first_of(ways, self._roads.patience)
+        except AllFailed as failed:
+            answers = answers_of(failed.errors)
+            if answers:
+                raise answers[-1] from None
+            tried = [error.message for error in failed.errors]
+            message = "no broker answered; tried " + "; ".join(dict.fromkeys(tried))
+            if self._is_replaced(failed.errors):
+                replaced = BrokerUnreachable(
+                    "the cluster was replaced: " + "; ".join(dict.fromkeys(tried)),
+                    {"tried": tried[:50], "cluster_replaced": True},
+                )
+                self.events.emit("unreachable", replaced.message, quiet=self._replaced, cluster_replaced=True)
+                self._unreachable = self._replaced = True
+                for listener in list(self.on_replaced):
+                    listener(replaced)
+                raise replaced from None
+            self.events.emit("unreachable", message, quiet=self._unreachable)
+            self._unreachable = True
+            raise BrokerUnreachable(
+                f"{message}. Is the broker running, and is this its client port (default 7171)?", {"tried": tried[:50]}
+            ) from None
+        self._unreachable = self._replaced = False
+        return found
+
+    def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
+        """Whether another cluster has all bootstrap addresses or most broker addresses. Fewer may be address reuse."""
+        foreign = {error.details.get("foreign_address") for error in errors}
+        known = {str(Address(at.host, at.port)) for at in self.cache.brokers.values()}
+        return foreign.issuperset(map(str, self._bootstrap)) or 2 * len(foreign & known) > len(known)
+
+    def _ways(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
+        """To any broker, in the order in which they are tried."""
+        known = {broker: Address(at.host, at.port) for broker, at in self.cache.brokers.items()}
+        ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
+        for broker, connection in ready.items():
+            self._roads.heard(broker, connection.last_received)
+        order = self._roads.order({*known, *ready}, frozenset(ready), avoid, self._loop.time())
+        ways: list[Callable[[], Awaitable[Connection]]] = []
+        ways += [functools.partial(self.connection, broker) for broker in order if broker not in avoid]
+        ways += [functools.partial(self._adopted, at) for at in self._roads.addresses(self._bootstrap, known.values())]
+        return ways + [functools.partial(self.connection, broker) for broker in order if broker in avoid]
+
+    async def _adopted(self, address: Address) -> Connection:
+        return self._adopt(await self._connect(address))
+
+    async def _open(self, link: _Link) -> Connection:
+        try:
+            wait = link.not_before - self._loop.time()
+            if wait > 0:
+                await asyncio.sleep(wait)
+            broker = self.cache.brokers.get(link.broker_id)
+            if broker is None:
+                raise BrokerUnreachable(f"broker {link.broker_id} is not in the cluster's metadata")
+            connection = await self._connect(Address(broker.host, broker.port), link.broker_id)
+        except FlyqError as error:
+            link.failures += 1
+            link.not_before = self._loop.time() + self.backoff.delay(link.failures)
+            quiet = link.failures > 1
+            self.events.emit("unreachable", error.message, quiet=quiet, broker=link.broker_id, attempt=link.failures)
+            raise
+        finally:
+            link.opening = None
+        self._adopt(connection)
+        return connection
+
+    async def _connect(self, address: Address, broker_id: int | None = None) -> Connection:
+        """Connect and check who answers. Raises errors whose message names the address."""
+        try:
+            connection = await self._connector(address)
+        except FlyqError as error:
+            where = "" if str(address) in error.message else f"{address}: "
+            raise type(error)(f"{where}{error.message}", error.details) from None
+        hello = connection.hello
+        try:
+            if self.cache.cluster_id and hello.cluster_id != self.cache.cluster_id:
+                raise BrokerUnreachable(
+                    f"{address}: belongs to cluster {hello.cluster_id}, this client to {self.cache.cluster_id}; "
+                    "make a new client to use another cluster",
+                    {"foreign_address": str(address)},
+                )
+            if broker_id is not None and hello.broker_id != broker_id:
+                raise BrokerUnreachable(
+                    f"{address}: is advertised as broker {broker_id}, but broker {hello.broker_id} answers there; "
+                    "check the advertised addresses"
+                )
+            spoken = {r.key for r in hello.apis if r.min_version <= 1 <= r.max_version}
+            missing = [a.name for a in apis.APIS.values() if 0 < a.key < apis.NEEDED and a.key not in spoken]
+            if missing:
+                raise UnsupportedVersion(
+                    f"{address}: the broker ({hello.broker_version}) does not speak version 1 of {', '.join(missing)}"
+                )
+        except FlyqError:
+            connection.abort()
+            raise
+        return connection
+
+    def _adopt(self, connection: Connection) -> Connection:
+        """Make it the broker's connection, unless there is one already."""
+        if self._closed:
+            connection.abort()
+            raise ClientClosed("the client is closed")
+        broker_id = connection.hello.broker_id
+        link = self._links.setdefault(broker_id, _Link(broker_id))
+        if link.connection is not None and _is_usable(link.connection):
+            connection.abort()
+            return link.connection
+        link.connection = connection
+        connection.on_refusal = self._refused
+        link.failures = 0
+        self._roads.answered(broker_id)
+        connection.closed.add_done_callback(functools.partial(self._lost, link, connection))
+        self.events.emit("connected", f"connected to broker {broker_id}", broker=broker_id)
+        return connection
+
+    def _refused(self, error: FlyqError) -> None:
+        """A request without an answer (acks=0) went to the wrong broker: it does not say for which partition."""
+        if isinstance(error, MetadataError) and not self._closed:
+            self.refresh_soon(self.cache.topics)
+
+    def _lost(self, link: _Link, connection: Connection, _: object) -> None:
+        if link.connection is connection:
+            link.connection = None
+            link.failures += 1
+            link.not_before = self._loop.time() + self.backoff.delay(link.failures)
+        if not self._closed:
+            self.events.emit(
+                "disconnected", f"the connection to broker {link.broker_id} is gone", broker=link.broker_id
+            )
+
+    # -- calls --------------------------------------------------------------------------------------------
+
+    async def request(
+        self, connection: Connection, api: Api, message: Message, response: type[M], *, timeout: float | None = None
+    ) -> tuple[M, memoryview]:
+        """One call on a connection. Raises `RequestTimedOut`, `ConnectionLost` and what the broker answers."""
+        seconds = self.settings.request_timeout_ms / 1000 if timeout is None else timeout
+        if (wait := connection.throttled_until - self._loop.time()) > 0:
+            await asyncio.sleep(min(wait, seconds))
+        try:
+            async with asyncio.timeout(seconds):
+                answer, payload = await connection.start_call(api, message)
+        except TimeoutError:
+            raise RequestTimedOut(
+                f"broker {connection.hello.broker_id} did not answer {api.name} within {seconds:g} s"
+            ) from None
+        assert isinstance(answer, response)
+        return answer, payload
+
+    async def retrying(self, attempt: Callable[[], Any], *, timeout: float | None = None) -> Any:
+        """Await `attempt()` until it succeeds, fails for good, or the time (default `request_timeout_ms`) is over:
+        then the last error is raised. Between attempts it backs off."""
+        deadline = self._loop.time() + (self.settings.request_timeout_ms / 1000 if timeout is None else timeout)
+        tries = 0
+        while True:
+            self.check_open()
+            try:
+                return await attempt()
+            except FlyqError as error:
+                tries += 1
+                delay = self.backoff.delay(tries)
+                if not error.retriable or "cluster_replaced" in error.details or self._loop.time() + delay >= deadline:
+                    raise
+            await asyncio.sleep(delay)
+
+    # -- metadata -----------------------------------------------------------------------------------------
+
+    async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None:
+        """Ask for these topics again, and for the brokers; those of `avoid` last. Raises when no broker gives metadata
+        that is not older than what is known (C1)."""
+        self.check_open()
+        await asyncio.shield(self.refresh_soon(topics, avoid))
+
+    def refresh_soon(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
+        """The same in the background; brokers of `avoid` are asked last."""
+        return self._refresher.soon(topics, avoid)
+
+    async def topic(self, name: str, *, timeout: float | None = None) -> TopicView:
+        """A topic from the cache, or asked for. Raises `UnknownTopic` and what else the broker says of it."""
+        self.check_loop()
+        view = self.cache.topics.get(name)
+        if view is not None:
+            return view
+        # Lookups share a request, so a name that cannot be encoded would fail those of other topics too.
+        if not isinstance(name, str):
+            raise InvalidName(f"a topic name must be str, not {type(name).__name__}")
+        check_topic_name(name)
+
+        async def ask() -> TopicView:
+            await self.refresh((name,))
+            found = self.cache.topics.get(name)
+            if found is None:
+                raise self.cache.errors.get(name) or UnknownTopic(f"there is no topic {name!r}")
+            return found
+
+        found: TopicView = await self.retrying(ask, timeout=timeout)
+        return found
+
+    def take_hint(self, topic: str, partition: int, error: FlyqError) -> None:
+        """A refusal may name the leader: `leader`, `leader_epoch`, `host`, `port` in its details."""
+        self.cache.take_hint(topic, partition, error.details)
+
+    async def _age(self) -> None:
+        """Look again at what is used, now and then: leaders move and topics grow without an error telling."""
+        while True:
+            await asyncio.sleep(self.settings.metadata_max_age_ms / 1000)
+            try:
+                await self.refresh(self.cache.topics)
+            except FlyqError:
+                continue  # told by the event; the next round, or who needs it, tries again
+
+
+def _is_usable(connection: Connection) -> bool:
+    return not (connection.is_closed or connection.is_closing)

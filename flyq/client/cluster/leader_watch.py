@@ -1,0 +1,181 @@
+"""Partitions whose leader failed its clients: metadata is asked for, of other brokers, until it names a newer one.
+
+Producers and consumers say which leader (of which epoch) did not answer, refused, or lost its lease (L9), and are told
+as soon as there is another, so that nobody sits out a backoff or a timeout after a failover. What begins to work again
+by itself is struck from the list; what stays broken is asked for ever more slowly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Protocol
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.metadata import MetadataCache
+from flyq.model.errors import (
+    BrokerShuttingDown,
+    BrokerUnreachable,
+    ConnectionLost,
+    FencedLeaderEpoch,
+    FlyqError,
+    LeaseExpired,
+    LogClosed,
+    NotLeader,
+    NotReady,
+    PartitionOffline,
+    RequestTimedOut,
+    UnknownTopicId,
+)
+from flyq.model.ids import TopicPartition
+
+SUSPECT_SECONDS = 1.0
+"""A leader that has not answered for that long may be dead or cut off: other brokers are asked. Less than the 1.5 s
+after which a cluster elects another one (B5)."""
+_FAST_SECONDS = 0.25
+_FAST_FOR = 15.0
+"""A failover takes a few seconds: so long metadata is asked for at the fast rate, then at that of the backoff."""
+_BEHIND_SECONDS = 0.0025
+_FORGET_SECONDS = 60.0
+"""Who still needs the leader says so again at the next failure."""
+
+_LEADERSHIP = (
+    NotLeader, FencedLeaderEpoch, LeaseExpired, UnknownTopicId, PartitionOffline, LogClosed, BrokerShuttingDown,
+    BrokerUnreachable, ConnectionLost, RequestTimedOut,
+)  # fmt: skip
+
+
+def is_leadership(error: FlyqError) -> bool:
+    """Could another broker lead by now?"""
+    return isinstance(error, _LEADERSHIP)
+
+
+class Refreshed(Protocol):
+    """What the watch needs of the cluster."""
+
+    cache: MetadataCache
+    backoff: Backoff
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[Any]: ...
+
+    async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None: ...
+
+
+class Behind:
+    """How soon to try a broker again that has not heard yet what the client knows: the next leader may learn that it
+    leads a moment after the old one has told everybody. `times` is how often each has tried."""
+
+    def __init__(self) -> None:
+        self.times: dict[object, int] = {}
+
+    def delay(self, key: object, error: FlyqError, epoch: int) -> float | None:
+        """Seconds, when the answer to a request of leader epoch `epoch` says that the broker is behind; else None.
+        `key` is whoever tries."""
+        known = error.details.get("leader_epoch")
+        older = isinstance(error, NotLeader) and type(known) is int and known < epoch
+        if not older and not isinstance(error, NotReady):
+            self.times.pop(key, None)
+            return None
+        times = self.times[key] = self.times.get(key, 0) + 1
+        return _BEHIND_SECONDS * 2.0 ** min(times, 10)
+
+
+class _Lost:
+    """One partition. `epoch` is that of the leader that failed."""
+
+    __slots__ = ("broker", "due", "epoch", "since", "tell", "until")
+
+    def __init__(self, broker: int | None, epoch: int, due: float, since: float) -> None:
+        self.broker = broker
+        self.epoch = epoch
+        self.due = due
+        self.since = since
+        self.until = due + _FORGET_SECONDS
+        self.tell: dict[Callable[[], None], None] = {}
+
+
+class LeaderWatch:
+    """One client's."""
+
+    def __init__(self, cluster: Refreshed, request_seconds: float) -> None:
+        self._cluster = cluster
+        self.suspect_seconds = min(SUSPECT_SECONDS, request_seconds / 2)
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        self._earlier = asyncio.Event()
+        self.lost_leaders: dict[TopicPartition, _Lost] = {}
+
+    def has_newer(self, tp: TopicPartition, epoch: int) -> bool:
+        """Is a leader of a later epoch known?"""
+        view = self._cluster.cache.leader(tp.topic, tp.partition)
+        return view is not None and view.leader is not None and view.leader_epoch > epoch
+
+    def lost(
+        self, tp: TopicPartition, broker: int | None, epoch: int, tell: Callable[[], None], *, after: float = 0.0
+    ) -> None:
+        """The leader of `epoch` (`broker`, None = there was none) failed; call `tell` when there is a newer one.
+        `after`: only if it is not `found` within so many seconds."""
+        now = self._loop.time()
+        entry = self.lost_leaders.get(tp)
+        if entry is None or entry.epoch < epoch:
+            entry = self.lost_leaders[tp] = _Lost(broker, epoch, now + after, now)
+        entry.due = min(entry.due, now + after)
+        entry.until = now + after + _FORGET_SECONDS
+        entry.tell[tell] = None
+        self._earlier.set()
+        if self._task is None:
+            self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
+
+    def found(self, tp: TopicPartition, tell: Callable[[], None] | None = None) -> None:
+        """The partition is served (`tell`: or only that one waits for it no longer); cheap when nothing was lost."""
+        entry = self.lost_leaders.get(tp) if self.lost_leaders else None
+        if entry is not None:
+            if tell is not None:
+                entry.tell.pop(tell, None)
+            if tell is None or not entry.tell:
+                del self.lost_leaders[tp]
+
+    async def _run(self) -> None:
+        attempt = 0
+        try:
+            while self.lost_leaders:
+                now = self._loop.time()
+                wait = min(entry.due for entry in self.lost_leaders.values()) - now
+                if wait > 0:
+                    self._earlier.clear()
+                    await self._sleep(wait)
+                    continue
+                attempt += 1
+                await self._ask(attempt)
+        finally:
+            self._task = None
+
+    async def _sleep(self, seconds: float) -> None:
+        try:
+            async with asyncio.timeout(seconds):
+                await self._earlier.wait()
+        except TimeoutError:
+            return
+
+    async def _ask(self, attempt: int) -> None:
+        now = self._loop.time()
+        due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.due <= now}
+        avoid = {entry.broker for entry in due.values() if entry.broker is not None}
+        with contextlib.suppress(FlyqError):  # told by the event
+            await self._cluster.refresh({tp.topic for tp in due}, avoid)
+        tell: dict[Callable[[], None], None] = {}
+        now = self._loop.time()
+        for tp, entry in due.items():
+            if self.lost_leaders.get(tp) is not entry:
+                continue
+            if self.has_newer(tp, entry.epoch):
+                del self.lost_leaders[tp]
+                tell |= entry.tell
+            elif entry.until <= now or self._cluster.cache.leader(tp.topic, tp.partition) is None:
+                del self.lost_leaders[tp]
+            else:
+                delay = self._cluster.backoff.delay(attempt)
+                entry.due = now + (min(delay, _FAST_SECONDS) if now - entry.since < _FAST_FOR else delay)
+        for call in tell:
+            call()

@@ -1,0 +1,86 @@
+"""A client shows a broker who it is: on every connection, and again on those that last.
+
+By a password (SCRAM-SHA-256; over TLS it is bound to the connection, so nobody in between can pass it on), or by a
+token. The broker shows in turn that it knows the user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from ssl import SSLContext
+
+from flyq.client.cluster.bootstrap import Address
+from flyq.model.errors import ConnectionLost, FlyqError, RequestTimedOut, UsageError
+from flyq.net.client import ClientConnection
+from flyq.protocol.apis import AUTHENTICATE
+from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
+from flyq.security.authn.scram import ScramClient
+from flyq.security.tls.channel_binding import endpoint_binding
+
+_AGAIN = 0.8
+"""Of the time that the broker allows: then the client logs in again."""
+
+
+class Login:
+    """What a client shows: a user with a password, a token, or nothing. Raises `UsageError` for half of it."""
+
+    def __init__(self, user: str = "", password: str = "", token: str = "") -> None:
+        if bool(user) != bool(password) or (user and token):
+            raise UsageError("give user and password, or a token, or none of them")
+        self.user = user
+        self.password = password
+        self.token = token
+
+    def __repr__(self) -> str:
+        return f"Login({self.user or ('a token' if self.token else 'nobody')})"
+
+
+async def open_connection(
+    address: Address, login: Login, *, client_id: str, ssl: SSLContext | None, timeout: float
+) -> ClientConnection:
+    """Connect and log in, within about `timeout` seconds. Raises as `ClientConnection.open`, and
+    `AuthenticationFailed`."""
+    connection = await ClientConnection.open(
+        address.host, address.port, client_id=client_id, ssl=ssl, token=login.token, timeout=timeout
+    )
+    if not login.user:
+        return connection
+    try:
+        seconds = await _show_password(connection, login, timeout)
+    except BaseException:
+        connection.abort()
+        raise
+    staying = asyncio.get_running_loop().create_task(_stay(connection, login, seconds, timeout), name="flyq-login")
+    connection.closed.add_done_callback(lambda _: staying.cancel())
+    return connection
+
+
+async def _show_password(connection: ClientConnection, login: Login, timeout: float) -> float:
+    """Seconds for which the login counts."""
+    certificate = connection.certificate
+    binding = None if certificate is None else endpoint_binding(certificate)
+    mechanism = SCRAM if binding is None else SCRAM_PLUS
+    scram = ScramClient(login.user, login.password, secrets.token_urlsafe(24), binding)
+
+    async def say(data: bytes) -> AuthenticateResponse:
+        message = AuthenticateRequest(mechanism, data)
+        return await connection.call(AUTHENTICATE, message, AuthenticateResponse, timeout=timeout)
+
+    answer = await say(scram.first())
+    answer = await say(await asyncio.to_thread(scram.final, answer.data))
+    scram.check(answer.data)
+    return answer.session_ms / 1000
+
+
+async def _stay(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
+    """Log in again before the time is over. When that fails the connection ends, and the next one says why."""
+    while True:
+        await asyncio.sleep(seconds * _AGAIN)
+        try:
+            seconds = await _show_password(connection, login, timeout)
+        except (ConnectionLost, RequestTimedOut):
+            return
+        except FlyqError:
+            connection.abort()
+            return

@@ -1,0 +1,127 @@
+"""What the client knows of the cluster: a pure cache. It never goes back: not to a lower metadata index, not to a
+lower leader epoch of a partition (C1), not to another cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flyq.model.errors import FlyqError, error_from_code
+from flyq.model.ids import BrokerAddress
+from flyq.protocol.messages.core import MetadataResponse, TopicInfo
+
+_ERRORS_KEPT = 1000
+
+
+class PartitionView(NamedTuple):
+    """Leadership of a partition; `leader` None = nobody leads it now."""
+
+    leader: int | None
+    leader_epoch: int
+
+
+class TopicView(msgspec.Struct, frozen=True):
+    """A topic as last seen; `partitions` by number."""
+
+    name: str
+    topic_id: int
+    partitions: tuple[PartitionView, ...]
+    partitioner: str
+    max_message_bytes: int
+    leaderless: dict[int, str] = {}
+    """Why nobody leads these partitions, as a broker told it."""
+
+    def no_leader(self, partition: int) -> str:
+        """A sentence about a partition that nobody leads."""
+        why = self.leaderless.get(partition)
+        return f"{self.name}-{partition} has no leader now" + (f": {why}" if why else "")
+
+
+class MetadataCache:
+    """Brokers and topics. `index` is the Raft index of the newest answer taken."""
+
+    def __init__(self) -> None:
+        self.cluster_id = ""
+        self.index = -1
+        self.controller: int | None = None
+        self.brokers: dict[int, BrokerAddress] = {}
+        self.topics: dict[str, TopicView] = {}
+        self.errors: dict[str, FlyqError] = {}
+        """Why there is no such topic; of the newest answer that was asked for it. The latest that came."""
+        self.fetched_at: dict[str, float] = {}
+        """When each of `topics` was last received, in monotonic seconds."""
+        self.listeners: set[Callable[[str], None]] = set()
+        """Called with the name of every topic in a response, after it is applied."""
+
+    def apply(self, response: MetadataResponse, now: float = 0.0) -> bool:
+        """Take an answer in. False = it is older than what is known, or of another cluster, and was dropped."""
+        if self.cluster_id and response.cluster_id != self.cluster_id:
+            return False
+        if response.index < self.index:
+            return False
+        self.cluster_id = response.cluster_id
+        self.index = response.index
+        self.controller = response.controller
+        self.brokers = {b.broker_id: BrokerAddress(b.broker_id, b.host, b.port) for b in response.brokers if b.port}
+        for topic in response.topics:
+            self._apply_topic(topic, now)
+            for listener in self.listeners:
+                listener(topic.name)
+        return True
+
+    def leader(self, topic: str, partition: int) -> PartitionView | None:
+        """Leadership; None when topic or partition is not known."""
+        view = self.topics.get(topic)
+        if view is None or not 0 <= partition < len(view.partitions):
+            return None
+        return view.partitions[partition]
+
+    def take_hint(self, topic: str, partition: int, details: Mapping[str, Any]) -> bool:
+        """The details of a refusal may name the leader, its epoch, and where it is."""
+        leader, epoch = details.get("leader"), details.get("leader_epoch")
+        if type(leader) is not int or type(epoch) is not int:
+            return False
+        host, port = details.get("host"), details.get("port")
+        if leader not in self.brokers and isinstance(host, str) and type(port) is int and host and 0 < port < 65536:
+            self.brokers = {**self.brokers, leader: BrokerAddress(leader, host, port)}
+        return self.hint(topic, partition, leader, epoch)
+
+    def hint(self, topic: str, partition: int, leader: int, leader_epoch: int) -> bool:
+        """A broker named the leader. Taken only when its epoch is higher than the known one and its address is
+        known; metadata tells the rest soon."""
+        view = self.topics.get(topic)
+        if view is None or not 0 <= partition < len(view.partitions) or leader not in self.brokers:
+            return False
+        if leader_epoch <= view.partitions[partition].leader_epoch:
+            return False
+        changed = list(view.partitions)
+        changed[partition] = PartitionView(leader, leader_epoch)
+        self.topics[topic] = msgspec.structs.replace(view, partitions=tuple(changed))
+        return True
+
+    def _apply_topic(self, info: TopicInfo, now: float) -> None:
+        if info.error:
+            self.topics.pop(info.name, None)
+            self.fetched_at.pop(info.name, None)
+            self.errors.pop(info.name, None)
+            self.errors[info.name] = error_from_code(info.error, info.message, info.details)
+            if len(self.errors) > _ERRORS_KEPT:
+                del self.errors[next(iter(self.errors))]
+            return
+        self.errors.pop(info.name, None)
+        self.fetched_at[info.name] = now
+        old = self.topics.get(info.name)
+        known = old.partitions if old is not None and old.topic_id == info.topic_id else ()
+        partitions = []
+        leaderless = {part.partition: part.why for part in info.partitions if part.leader is None and part.why}
+        for number, part in enumerate(sorted(info.partitions, key=lambda p: p.partition)):
+            view = PartitionView(part.leader, part.leader_epoch)
+            if number < len(known) and known[number].leader_epoch > view.leader_epoch:
+                view = known[number]  # C1: a hint was ahead of this answer
+            partitions.append(view)
+        self.topics[info.name] = TopicView(
+            info.name, info.topic_id, tuple(partitions), info.partitioner, info.max_message_bytes, leaderless
+        )

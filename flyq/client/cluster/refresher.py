@@ -1,0 +1,92 @@
+"""Metadata refreshes: single flight, so that callers who come while one runs share the next, and each gets an answer
+that is newer than its question.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Protocol
+
+from flyq.client.cluster.metadata import MetadataCache
+from flyq.client.events import Notifier
+from flyq.model.errors import FlyqError, NotReady
+from flyq.model.limits import MAX_TOPICS_PER_REQUEST
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.messages.core import Message, MetadataRequest, MetadataResponse
+
+
+class Asked(Protocol):
+    """What a refresh needs of the cluster."""
+
+    cache: MetadataCache
+    events: Notifier
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[Any]: ...
+
+    async def ask_any(
+        self,
+        api: Api,
+        message: Message,
+        response: type[MetadataResponse],
+        *,
+        avoid: frozenset[int],
+        accept: Callable[[int, Message], None],
+    ) -> MetadataResponse: ...
+
+
+class Refresher:
+    """One client's. A failure is told by the event `metadata_failed`, loudly only when the one before succeeded."""
+
+    def __init__(self, cluster: Asked) -> None:
+        self._cluster = cluster
+        self._wanted: set[str] = set()
+        self._avoid: set[int] = set()
+        self._next: asyncio.Task[None] | None = None
+        self._current: asyncio.Task[None] | None = None
+        self._failing = False
+
+    def soon(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
+        """Ask for these topics and for the brokers; brokers of `avoid`, which may be behind, last."""
+        self._wanted.update(topics)
+        self._avoid.update(avoid)
+        if self._next is None:
+            self._next = self._cluster.spawn(self._run(), "flyq-refresh")
+        return self._next
+
+    async def _run(self) -> None:
+        try:
+            if self._current is not None:
+                await asyncio.wait([self._current])
+        finally:
+            self._current, self._next = self._next, None
+            wanted, self._wanted = sorted(self._wanted), set()
+            avoid, self._avoid = frozenset(self._avoid), set()
+        try:
+            for start in range(0, max(len(wanted), 1), MAX_TOPICS_PER_REQUEST):
+                await self._fetch(wanted[start : start + MAX_TOPICS_PER_REQUEST], avoid)
+        except FlyqError as error:
+            self._cluster.events.emit("metadata_failed", error.message, quiet=self._failing, topics=wanted[:10])
+            self._failing = True
+            raise
+        self._failing = False
+
+    async def _fetch(self, topics: list[str], avoid: frozenset[int]) -> None:
+        after = ""
+        while True:
+            request = MetadataRequest(topics=topics, after=after)
+            page = await self._cluster.ask_any(apis.METADATA, request, MetadataResponse, avoid=avoid, accept=self._take)
+            if not page.next_page:
+                return
+            after = page.next_page
+
+    def _take(self, broker: int, response: Message) -> None:
+        """Into the cache. Raises `NotReady` when the answer is older than what is known (C1)."""
+        assert isinstance(response, MetadataResponse)
+        cache = self._cluster.cache
+        if not cache.apply(response, asyncio.get_running_loop().time()):
+            raise NotReady(
+                f"broker {broker} has metadata of index {response.index} (cluster {response.cluster_id}), "
+                f"older than {cache.index} (cluster {cache.cluster_id}), which this client has seen"
+            )

@@ -1,0 +1,99 @@
+"""The newest records first: each fetch asks for the batches right before those that were handed out.
+
+Memory: an answer a partition. Nothing depends on how the log is divided into batches, or on holes in it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from itertools import pairwise
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leaders import Led, ask_leaders, first_error, list_offsets
+from flyq.client.consumer.decode import check, to_records
+from flyq.client.records import ConsumerRecord
+from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import CorruptBatch, FlyqError, NotAvailable
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import KIB
+from flyq.protocol import apis
+from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.records.header import BatchHeader, iter_headers
+
+_FIRST_BYTES = 64 * KIB
+"""Most people want a few records; each further fetch asks for twice as much."""
+
+
+class _Walk:
+    """One partition on its way down; offsets from `end` on have been handed out."""
+
+    def __init__(self, cluster: Cluster, settings: ConsumerSettings, tp: TopicPartition, start: int, end: int) -> None:
+        self.tp = tp
+        self.records: list[ConsumerRecord] = []  # oldest first: the next to hand out is the last
+        self._cluster = cluster
+        self._settings = settings
+        self._start = start
+        self._end = end
+        self._bytes = min(_FIRST_BYTES, settings.max_partition_fetch_bytes)
+
+    async def fill(self) -> bool:
+        """Have a record at hand. False = the start of the log is reached."""
+        settings = self._settings
+        while not self.records and self._end > self._start:
+            payload = await self._fetch()
+            batches = self._batches(payload)
+            for data, header in batches:
+                check(data, header, check_crc=settings.check_crcs, max_decompressed=settings.max_decompressed_bytes)
+                records = to_records(self.tp.topic, self.tp.partition, data, header, self._start)
+                self.records += [record for record in records if record.offset < self._end]
+            self._end = max(self._start, batches[0][1].base_offset)
+            self._bytes = min(self._bytes * 2, settings.max_partition_fetch_bytes)
+        return bool(self.records)
+
+    def _batches(self, payload: memoryview) -> list[tuple[memoryview, BatchHeader]]:
+        """They follow each other up to the end. Raises `CorruptBatch`."""
+        found = [(payload[at : at + header.size], header) for at, header in iter_headers(payload)]
+        follow = all(one.next_offset == after.base_offset for (_, one), (_, after) in pairwise(found))
+        if not follow or not found[-1][1].base_offset < self._end <= found[-1][1].next_offset:
+            raise CorruptBatch(f"{self.tp}: the batches before offset {self._end} do not follow each other")
+        return found
+
+    async def _fetch(self) -> memoryview:
+        payloads: list[memoryview] = []
+
+        async def ask(connection: Connection, led: list[Led]) -> list[FetchResult]:
+            part = FetchPartition(led[0].topic_id, self.tp.partition, self._end, self._bytes, led[0].leader_epoch)
+            request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
+            response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
+            if not payload and not response.partitions[0].error:
+                raise NotAvailable(f"{self.tp}: a new leader does not show offset {self._end - 1} yet")  # C2
+            payloads[:] = [payload]
+            return response.partitions
+
+        first_error(await ask_leaders(self._cluster, [self.tp], ask))
+        return payloads[0]
+
+
+async def read_backwards(
+    cluster: Cluster, settings: ConsumerSettings, tps: Sequence[TopicPartition], count: int
+) -> AsyncIterator[ConsumerRecord]:
+    """The last `count` records of these partitions, newest first: within a partition by offset, between them by
+    timestamp. Raises `CorruptBatch` and what fetching raises."""
+    ends = await list_offsets(cluster, dict.fromkeys(tps, AT_LATEST))
+    first_error(ends)
+    starts = await list_offsets(cluster, dict.fromkeys(tps, AT_EARLIEST))
+    first_error(starts)
+    walks = []
+    for tp in tps:
+        start, end = starts[tp], ends[tp]
+        if not isinstance(start, FlyqError) and not isinstance(end, FlyqError):
+            walks.append(_Walk(cluster, settings, tp, start.offset, end.offset))
+    left = count
+    while left > 0:
+        walks = [walk for walk in walks if await walk.fill()]
+        if not walks:
+            return
+        newest = max(walks, key=lambda walk: walk.records[-1].timestamp)
+        yield newest.records.pop()
+        left -= 1

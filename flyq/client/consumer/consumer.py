@@ -1,0 +1,498 @@
+"""The consumer's user side: positions, and records in whatever form is asked for.
+
+A `Fetcher` brings batches; here they are decoded when their turn comes, one batch at a time, and handed out from the
+decoded list without suspending for each record. `position` moves when a record is handed out.
+
+Between two records of a batch anything may happen: the user seeks or pauses, another call goes on with the batch, the
+topic is made again. So a batch's records and positions count only while its chunk `is_valid`, and whoever has waited
+or yielded looks again before he sets a position.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from types import TracebackType
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.leaders import first_error, list_offsets
+from flyq.client.consumer.backwards import read_backwards
+from flyq.client.consumer.decode import check, is_heavy, to_records
+from flyq.client.consumer.fetcher import Fetcher
+from flyq.client.consumer.groupless import Groupless
+from flyq.client.consumer.lag import Lag, lag_of
+from flyq.client.consumer.partition_state import POLICY, PartitionState, Reset
+from flyq.client.consumer.pending_records import Chunk, Gathered
+from flyq.client.records import ConsumerBatch, ConsumerRecord, OffsetAndTimestamp
+from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import (
+    ClientClosed,
+    CorruptBatch,
+    CorruptLog,
+    FlyqError,
+    RequestTimedOut,
+    UnknownPartition,
+    UnsupportedCodec,
+    UsageError,
+)
+from flyq.model.ids import TopicPartition
+from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST
+
+_Records = dict[TopicPartition, list[ConsumerRecord]]
+
+_BREATH = 0.005
+"""Seconds after which a consumer that never has to wait lets the loop run once."""
+
+
+class Consumer(Groupless):
+    """Made by `client.consumer(...)`; an async context manager. One task at a time may ask it for records; the
+    other methods may be called from anywhere in its loop."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: ConsumerSettings,
+        topics: Sequence[str] = (),
+        partitions: Iterable[TopicPartition] = (),
+    ) -> None:
+        self.settings = settings
+        self._cluster = cluster
+        self._topics = tuple(topics)
+        self._partitions = tuple(partitions)
+        if self._topics and self._partitions:
+            raise UsageError("a consumer reads topics or partitions, not both")
+        self._fetcher: Fetcher | None = None
+        self._chunk: Chunk | None = None
+        self._found = Gathered()
+        """By the call under way."""
+        self._asking = False
+        self._breath_at = 0.0
+        self._closed = False
+        self._loop = asyncio.get_running_loop()
+
+    # -- life ---------------------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Consumer:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.aclose()
+
+    async def start(self) -> None:
+        """Find the topics and where to start; then prefetching begins. Raises `UnknownTopic` and such, and
+        `RequestTimedOut` when a position cannot be found in time."""
+        self._cluster.check_loop()
+        if self._fetcher is not None or self._closed:
+            raise UsageError("a consumer is started once")
+        self._fetcher = Fetcher(self._cluster, self.settings)
+        try:
+            if self._topics:
+                wanted = [
+                    TopicPartition(topic, partition)
+                    for topic in self._topics
+                    for partition in range(len((await self._cluster.topic(topic)).partitions))
+                ]
+                self._fetcher.topics = self._topics
+                await self._assign(wanted)
+            elif self._partitions:
+                await self._assign(self._partitions)
+        except BaseException:
+            await self.aclose()
+            raise
+
+    async def aclose(self) -> None:
+        """Stop reading. An `async for` over the consumer ends; other calls under way raise `ClientClosed`. Takes
+        no longer than a turn of the loop."""
+        self._cluster.check_loop()
+        self._closed = True
+        if self._fetcher is not None:
+            self._fetcher.stop()
+            self._fetcher.state.assign((), None)
+        self._chunk = None
+
+    @property
+    def is_closed(self) -> bool:
+        """Nothing can be read any more."""
+        return self._closed
+
+    # -- assignment and positions -------------------------------------------------------------------------
+
+    async def assign(self, partitions: Iterable[TopicPartition]) -> None:
+        """Read these partitions from now on, and no others. Those read before go on where they stand; new ones
+        start by `auto_offset_reset`, and with `none` when `seek` says where. Raises as `start`."""
+        self._open_fetcher().topics = ()
+        await self._assign(partitions)
+
+    async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
+        fetcher = self._open_fetcher()
+        wanted = await self._topic_ids(partitions)
+        fetcher.state.assign(wanted.items(), POLICY[self.settings.auto_offset_reset])
+        fetcher.changed()
+        await self._resolved(wanted)
+
+    async def _topic_ids(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+        wanted: dict[TopicPartition, int] = {}
+        for topic, partition in partitions:
+            view = await self._cluster.topic(topic)
+            if not 0 <= partition < len(view.partitions):
+                raise UnknownPartition(f"{topic} has the partitions 0 to {len(view.partitions) - 1}, not {partition}")
+            wanted[TopicPartition(topic, partition)] = view.topic_id
+        return wanted
+
+    @property
+    def assignment(self) -> frozenset[TopicPartition]:
+        """The partitions that are read."""
+        return frozenset(self._open_fetcher().state.partitions)
+
+    def seek(self, partition: TopicPartition, offset: int) -> None:
+        """Go on at `offset`. An offset that is not in the log meets `auto_offset_reset` when it is read."""
+        if type(offset) is not int or offset < 0:
+            raise UsageError(f"an offset is a number from 0 on, not {offset!r}; see seek_to_beginning and seek_to_end")
+        state = self._state(partition)
+        self._open_fetcher().state.move(state, offset)
+        self._found.drop(state.tp)
+        self._open_fetcher().changed()
+
+    async def seek_to_beginning(self, *partitions: TopicPartition) -> None:
+        """Go on at the first offsets of these partitions (none = all)."""
+        await self._look_up(Reset(AT_EARLIEST), partitions)
+
+    async def seek_to_end(self, *partitions: TopicPartition) -> None:
+        """Go on behind the last records of these partitions (none = all)."""
+        await self._look_up(Reset(AT_LATEST), partitions)
+
+    async def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
+        """Go on at the first record that is not older than `timestamp_ms`, at the end if there is none."""
+        if type(timestamp_ms) is not int or timestamp_ms < 0:
+            raise UsageError(f"a time is milliseconds since 1970, not {timestamp_ms!r}")
+        await self._look_up(Reset(timestamp_ms), partitions)
+
+    async def position(self, partition: TopicPartition) -> int:
+        """Offset of the next record to be handed out."""
+        self._state(partition)
+        await self._resolved([partition])
+        return self._state(partition).position
+
+    def pause(self, *partitions: TopicPartition) -> None:
+        """Hand nothing out of these partitions (none = all) until `resume`."""
+        fetcher = self._open_fetcher()
+        for state in self._states(partitions):
+            state.paused = True
+            if self._is_under_way(state):
+                fetcher.state.read_again(state)  # the rest of the batch
+        fetcher.changed()
+
+    def resume(self, *partitions: TopicPartition) -> None:
+        """End the pause of these partitions (none = all)."""
+        for state in self._states(partitions):
+            state.paused = False
+        self._open_fetcher().changed()
+
+    def paused(self) -> frozenset[TopicPartition]:
+        """Partitions that pause."""
+        return frozenset(tp for tp, state in self._open_fetcher().state.partitions.items() if state.paused)
+
+    def high_watermark(self, partition: TopicPartition) -> int:
+        """The end of the partition as the last fetch saw it; -1 = none has."""
+        return self._state(partition).high_watermark
+
+    async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+        """The first offset of each partition."""
+        return await self._offsets(dict.fromkeys(partitions, AT_EARLIEST))
+
+    async def end_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+        """The offset behind the last record of each partition that may be read."""
+        return await self._offsets(dict.fromkeys(partitions, AT_LATEST))
+
+    async def offsets_for_times(
+        self, times: Mapping[TopicPartition, int]
+    ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
+        """The first record of each partition that is not older than the time (ms since 1970); None = there is none."""
+        if any(type(at) is not int or at < 0 for at in times.values()):
+            raise UsageError("a time is milliseconds since 1970")
+        found = await list_offsets(self._cluster, times)
+        first_error(found)
+        return {
+            tp: OffsetAndTimestamp(result.offset, result.timestamp) if result.offset >= 0 else None
+            for tp, result in found.items()
+            if not isinstance(result, FlyqError)
+        }
+
+    def skip_corrupt(self) -> dict[TopicPartition, int]:
+        """After `CorruptBatch`, `UnsupportedCodec` or `CorruptLog`: go on behind the damage of each partition that met
+        some. Returns where. What a broker's disk has damaged is passed to where its log can be read again, which may
+        leave out good records between."""
+        fetcher = self._open_fetcher()
+        skipped: dict[TopicPartition, int] = {}
+        for tp, state in fetcher.state.partitions.items():
+            if state.ready or self._is_under_way(state):
+                continue  # its turn has not come
+            if isinstance(state.error, (CorruptBatch, CorruptLog, UnsupportedCodec)):
+                offset = fetcher.state.skip(state)
+                if offset >= 0:
+                    skipped[tp] = offset
+        fetcher.changed()
+        return skipped
+
+    # -- records ------------------------------------------------------------------------------------------
+
+    def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
+        """Records as they come, for ever; ends when the consumer is closed. Raises as `getmany`."""
+        return self._iterate()
+
+    async def _iterate(self) -> AsyncIterator[ConsumerRecord]:
+        while not self._closed:
+            try:
+                chunk = await self._next_chunk(None)
+            except ClientClosed:
+                return
+            if chunk is None:
+                continue
+            state, generation, first = chunk.state, chunk.generation, chunk.at
+            for at, record in enumerate(chunk.records[first:] if first else chunk.records, first + 1):
+                chunk.at = at
+                state.position = record.offset + 1
+                yield record
+                if state.generation != generation or chunk.at != at:
+                    break  # sought, paused, reset; or another call went on with the batch
+
+    async def getone(self) -> ConsumerRecord:
+        """The next record; waits for one. Raises as `getmany`."""
+        self._begin_call()
+        while True:
+            chunk = await self._next_chunk(None)
+            if chunk is not None and (found := self._hand_out({chunk.state.tp: chunk.take(1)})):
+                return found[chunk.state.tp][0]
+
+    async def getmany(
+        self, *, timeout_ms: int = 0, max_records: int | None = None
+    ) -> dict[TopicPartition, list[ConsumerRecord]]:
+        """Records that are there, at most `max_records` (default `max_poll_records`); waits up to `timeout_ms` for
+        the first. Empty when there are none: never an error. Raises `CorruptBatch` (see `skip_corrupt`),
+        `OffsetOutOfRange`, `UnknownTopic` and other errors that no retry can help, `ClientClosed`."""
+        limit = self.settings.max_poll_records if max_records is None else max_records
+        if limit < 1 or timeout_ms < 0:
+            raise UsageError("max_records is at least 1, timeout_ms at least 0")
+        self._begin_call()
+        found = Gathered()
+        await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
+        return self._hand_out(found.records)
+
+    async def batches(
+        self, *, max_records: int | None = None, timeout_ms: int | None = None
+    ) -> AsyncIterator[ConsumerBatch]:
+        """Lists of records, for ever: as soon as `max_records` are there (default `max_poll_records`), or
+        `timeout_ms` after the first of them came (None = whatever is there). Never an empty one. Raises as
+        `getmany`; ends when the consumer is closed."""
+        limit = self.settings.max_poll_records if max_records is None else max_records
+        if limit < 1 or (timeout_ms is not None and timeout_ms < 0):
+            raise UsageError("max_records is at least 1, timeout_ms at least 0")
+        while not self._closed:
+            self._begin_call()
+            found = Gathered()
+            try:
+                await self._gather(found, limit, None, only_first=True)
+                if timeout_ms:
+                    await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=False)
+            except ClientClosed:
+                return
+            if records := self._hand_out(found.records):
+                yield self._batch(records)
+
+    async def backwards(self, count: int, *partitions: TopicPartition) -> AsyncIterator[ConsumerRecord]:
+        """The last `count` records of these partitions (none = all that are assigned), newest first: within a
+        partition by offset, between them by timestamp. Positions do not move."""
+        if type(count) is not int or count < 0:
+            raise UsageError(f"a count is a number from 0 on, not {count!r}")
+        tps = partitions or tuple(self._open_fetcher().state.partitions)
+        async for record in read_backwards(self._cluster, self.settings, tps, count):
+            yield record
+
+    def _begin_call(self) -> None:
+        """Records are asked for: those before are done."""
+
+    def _hand_out(self, found: _Records) -> _Records:
+        """What of this goes to the user now."""
+        return found
+
+    def _batch(self, found: _Records) -> ConsumerBatch:
+        return ConsumerBatch([record for records in found.values() for record in records])
+
+    # -- how records are got ------------------------------------------------------------------------------
+
+    async def _gather(self, found: Gathered, limit: int, deadline: float | None, *, only_first: bool) -> None:
+        """Add records to `found` until it holds `limit` or the deadline is over (`only_first`: it is over with the
+        first). A cancelled call takes nothing: the positions go back. An error waits until what came before it was
+        handed out."""
+        before, self._found = self._found, found
+        try:
+            while found.count < limit:
+                chunk = await self._next_chunk(0.0 if found.count and only_first else deadline)
+                if chunk is None:
+                    return
+                found.add(chunk, limit - found.count)
+        except asyncio.CancelledError:
+            self._take_back(found)
+            raise
+        except FlyqError:
+            if not found.count:
+                raise
+        finally:
+            self._found = before
+
+    def _take_back(self, found: Gathered) -> None:
+        if self._fetcher is None:
+            return
+        for state, position in found.starts():
+            self._fetcher.state.move(state, position)
+        self._fetcher.changed()
+
+    def _is_under_way(self, state: PartitionState) -> bool:
+        """Has a part of a batch of this partition been handed out, and the rest not?"""
+        chunk = self._chunk
+        return chunk is not None and chunk.state is state and chunk.is_valid and chunk.at < len(chunk.records)
+
+    async def _next_chunk(self, deadline: float | None) -> Chunk | None:
+        """The batch under way, or the next one with records to hand out; None = the deadline (0 = do not wait)
+        passed first. Raises the error of a partition whose turn it is."""
+        chunk = self._chunk
+        if chunk is not None and chunk.is_valid:
+            if chunk.at < len(chunk.records):
+                return chunk
+            chunk.state.position = chunk.next_offset
+        self._chunk = None
+        if self._asking:
+            raise UsageError("another task is waiting for records of this consumer; one at a time may")
+        self._asking = True
+        try:
+            return await self._decode_next(deadline)
+        finally:
+            self._asking = False
+
+    async def _decode_next(self, deadline: float | None) -> Chunk | None:
+        fetcher = self._open_fetcher()
+        while True:
+            if self._loop.time() >= self._breath_at:
+                await asyncio.sleep(0)
+                self._breath_at = self._loop.time() + _BREATH
+            fetcher = self._open_fetcher()
+            self._check_turn()
+            state = fetcher.state.next_ready()
+            if state is None:
+                if fetcher.upkeep.unplaced():
+                    continue  # that is an error now
+                fetcher.pump()
+                if deadline is not None and deadline <= self._loop.time():
+                    return None
+                if not await fetcher.wait(deadline):
+                    return None
+            elif state.ready:
+                chunk = await self._decode(fetcher, state)
+                fetcher.pump()  # the next fetch is on its way while the user works
+                if chunk is not None:
+                    self._chunk = chunk
+                    return chunk
+            elif state.error is not None and not fetcher.upkeep.overcome(state):
+                raise state.error
+
+    async def _decode(self, fetcher: Fetcher, state: PartitionState) -> Chunk | None:
+        """The first batch of a partition; None when it holds nothing to hand out, or the user went elsewhere."""
+        received, generation = state.ready[0], state.generation
+        data, header = received
+        arguments = (state.tp.topic, state.tp.partition, data, header, state.position)
+        try:
+            check(
+                data,
+                header,
+                check_crc=self.settings.check_crcs,
+                max_decompressed=self.settings.max_decompressed_bytes,
+            )
+            if is_heavy(data, header):
+                records = await asyncio.to_thread(to_records, *arguments)
+            else:
+                records = to_records(*arguments)
+        except (CorruptBatch, UnsupportedCodec) as error:
+            if state.generation == generation:
+                named = type(error)(f"{state.tp}: {error.message}; skip_corrupt() goes on behind", error.details)
+                fetcher.state.damaged(state, named, header)
+                self._cluster.events.emit(
+                    "corrupt_batch", named.message, topic=state.tp.topic, partition=state.tp.partition
+                )
+            return None
+        if state.generation != generation or state.paused:
+            return None
+        fetcher.state.take(state)
+        if not records:
+            first = state.empty.start if state.empty.stop == state.position else state.position
+            state.empty = range(first, header.next_offset)
+            state.position = header.next_offset
+            return None
+        state.empty = range(records[-1].offset + 1, header.next_offset)
+        return Chunk(state, records, header.next_offset)
+
+    def _check_turn(self) -> None:
+        """Raise what the user has to know before he gets more records."""
+
+    # -- small help ---------------------------------------------------------------------------------------
+
+    def _open_fetcher(self) -> Fetcher:
+        if self._closed:
+            raise ClientClosed("the consumer is closed")
+        self._cluster.check_open()
+        if self._fetcher is None:
+            raise UsageError("the consumer is not started; use it in `async with`, or await start()")
+        return self._fetcher
+
+    def _state(self, partition: TopicPartition) -> PartitionState:
+        state = self._open_fetcher().state.partitions.get(partition)
+        if state is None:
+            raise UsageError(f"{TopicPartition(*partition)} is not assigned to this consumer")
+        return state
+
+    def _states(self, partitions: Sequence[TopicPartition]) -> list[PartitionState]:
+        if not partitions:
+            return list(self._open_fetcher().state.partitions.values())
+        return [self._state(partition) for partition in partitions]
+
+    async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
+        fetcher = self._open_fetcher()
+        states = self._states(partitions)
+        for state in states:
+            fetcher.state.look_up(state, reset)
+            self._found.drop(state.tp)
+        fetcher.changed()
+        await self._resolved([state.tp for state in states])
+
+    async def _resolved(self, partitions: Iterable[TopicPartition]) -> None:
+        """Wait until these partitions have a position. Raises what forbids it, or `RequestTimedOut`."""
+        fetcher = self._open_fetcher()
+        deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
+        while True:
+            states = [s for tp in partitions if (s := fetcher.state.partitions.get(tp)) is not None]
+            waiting = [state for state in states if state.reset is not None]
+            for state in waiting:
+                if state.error is not None:
+                    raise state.error
+            if not waiting:
+                return
+            if not await fetcher.wait(deadline):
+                why = waiting[0].trouble
+                raise RequestTimedOut(
+                    f"the position in {waiting[0].tp} could not be found in time"
+                    + (f": {why.message}" if why is not None else "")
+                )
+            self._open_fetcher()
+
+    async def lag(self) -> dict[TopicPartition, Lag]:
+        """How far each partition's end is from where this consumer stands: in records, and in seconds (how long the
+        next record has been waiting; 0 at the end)."""
+        states = self._open_fetcher().state.partitions.values()
+        return await lag_of(self._cluster, {state.tp: state.position for state in states if state.position >= 0})
+
+    async def _offsets(self, at: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+        found = await list_offsets(self._cluster, at)
+        first_error(found)
+        return {tp: result.offset for tp, result in found.items() if not isinstance(result, FlyqError)}

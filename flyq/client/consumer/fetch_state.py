@@ -1,0 +1,310 @@
+"""Where a consumer stands in each of its partitions, what it has prefetched, and what it should fetch next: a pure
+machine, time is an argument.
+
+A partition has two offsets: `position`, the next to hand out, and `fetch_from`, the next to ask for; between them
+lie whole batches that were received. A seek changes both and raises `generation`, so that answers to older requests
+are dropped. Nothing is asked for while `prefetch_bytes` wait to be handed out, so memory stays within that plus what
+the requests under way may bring (`fetch_max_bytes` and half of that for each broker; a single batch may be larger than
+any limit, and is taken). What a paused partition holds counts too, but gives way when the others need the room, and
+is read again later; otherwise it could starve them.
+
+Batches cover the log densely (DESIGN 4), so a gap between batches is damage and never skipped in silence.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.metadata import PartitionView
+from flyq.client.consumer.partition_state import PartitionState, Received, Reset
+from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.protocol.messages.core import FetchPartition, FetchRequest, FetchResult
+from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
+
+FETCHES_PER_BROKER = 3
+"""Requests under way at one broker. One normally covers all partitions; the others are for partitions that become
+ready to be fetched while it waits for data of the rest."""
+
+_NEVER = float("inf")
+
+Leaders = Callable[[TopicPartition], PartitionView | None]
+
+
+class Ticket(NamedTuple):
+    """A partition in a fetch under way, and its generation then."""
+
+    state: PartitionState
+    generation: int
+
+
+class FetchPlan(NamedTuple):
+    """One request to send."""
+
+    request: FetchRequest
+    tickets: list[Ticket]
+
+
+class FetchState:
+    """All partitions of a consumer. The order of `partitions` is the order in which they take turns."""
+
+    def __init__(self, settings: ConsumerSettings, backoff: Backoff) -> None:
+        self.partitions: dict[TopicPartition, PartitionState] = {}
+        self.buffered = 0
+        self._settings = settings
+        self._backoff = backoff
+        self._fetches: dict[int, int] = {}
+        self._turns: deque[PartitionState] = deque()
+
+    def assign(self, wanted: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
+        """Take these (partition, topic id) and no others. Those that were assigned keep everything; new ones start
+        with `reset` (None = nowhere until somebody seeks)."""
+        chosen = dict(wanted)
+        for tp in [tp for tp in self.partitions if tp not in chosen]:
+            state = self.partitions.pop(tp)
+            self._clear(state)
+            state.move(-1)
+        for tp, topic_id in chosen.items():
+            if tp not in self.partitions:
+                state = self.partitions[tp] = PartitionState(tp, topic_id)
+                state.reset = reset
+        self._turns = deque(self.partitions.values())
+
+    def move(self, state: PartitionState, offset: int) -> None:
+        """Seek."""
+        self._clear(state)
+        state.move(offset)
+
+    def read_again(self, state: PartitionState) -> None:
+        """Forget what was received and not yet handed out: it is asked for again. For one with a position."""
+        self._clear(state)
+        state.read_again()
+
+    def look_up(self, state: PartitionState, reset: Reset) -> None:
+        """Seek to an offset that is to be looked up."""
+        self._clear(state)
+        state.look_up(reset)
+
+    # -- fetching -----------------------------------------------------------------------------------------
+
+    def wanted(self, now: float, leader: Leaders) -> dict[int, FetchPlan]:
+        """What should be fetched now: at most one request for each broker."""
+        excess = self.buffered - self._settings.prefetch_bytes
+        if excess >= 0 and not self._can_give_way(excess):
+            return {}
+        by_broker: dict[int, list[tuple[PartitionState, PartitionView]]] = {}
+        for state in self.partitions.values():
+            if self._is_wanted(state, now):
+                view = leader(state.tp)
+                if view is not None and view.leader is not None:
+                    by_broker.setdefault(view.leader, []).append((state, view))
+        plans = {
+            broker: self._plan(states[:MAX_PARTITIONS_PER_REQUEST], self._fetches.get(broker, 0))
+            for broker, states in by_broker.items()
+            if self._has_place(broker, states, leader)
+        }
+        if plans and excess >= 0:
+            self._give_way()
+        return plans
+
+    def _has_place(self, broker: int, states: Sequence[tuple[PartitionState, PartitionView]], leader: Leaders) -> bool:
+        """May a request for these go out? One that would wait for records does not take the last place from a partition
+        that needs it as soon as its buffer has room: they go with the next request."""
+        free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
+        if free != 1 or any(state.fetch_from < state.high_watermark for state, _ in states):
+            return free > 0
+        most = self._settings.max_partition_fetch_bytes
+        full = (leader(state.tp) for state in self.partitions.values() if state.buffered >= most and not state.paused)
+        return not any(view is not None and view.leader == broker for view in full)
+
+    def _can_give_way(self, excess: int) -> bool:
+        """Would there be room without what the paused partitions hold?"""
+        return sum(state.buffered for state in self.partitions.values() if state.paused) > excess
+
+    def _give_way(self) -> None:
+        """Make room: the largest first, so that few have to be read again."""
+        paused = [state for state in self.partitions.values() if state.paused and state.buffered]
+        for state in sorted(paused, key=lambda state: state.buffered, reverse=True):
+            if self.buffered < self._settings.prefetch_bytes:
+                return
+            self.read_again(state)
+
+    def leaderless(self, now: float, leader: Leaders) -> list[PartitionState]:
+        """Those that should be fetched but have no leader."""
+        return [
+            state
+            for state in self.partitions.values()
+            if self._is_wanted(state, now) and ((view := leader(state.tp)) is None or view.leader is None)
+        ]
+
+    def _is_wanted(self, state: PartitionState, now: float) -> bool:
+        return (
+            not state.in_flight
+            and not state.paused
+            and state.fetch_from >= 0
+            and state.error is None
+            and state.retry_at <= now
+            and state.buffered < self._settings.max_partition_fetch_bytes
+        )
+
+    def _plan(self, states: Sequence[tuple[PartitionState, PartitionView]], under_way: int) -> FetchPlan:
+        settings = self._settings
+        room = settings.fetch_max_bytes if not under_way else settings.fetch_max_bytes // 4
+        partitions = [
+            FetchPartition(
+                state.topic_id, state.tp.partition, state.fetch_from, settings.max_partition_fetch_bytes,
+                view.leader_epoch, state.last_epoch,
+            )
+            for state, view in states
+        ]  # fmt: skip
+        # the broker fills in order: who was served last time stands at the end next time
+        request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
+        return FetchPlan(request, [Ticket(state, state.generation) for state, _ in states])
+
+    def started(self, broker: int, plan: FetchPlan) -> None:
+        """The request is on its way."""
+        self._fetches[broker] = self._fetches.get(broker, 0) + 1
+        for ticket in plan.tickets:
+            ticket.state.in_flight += 1
+
+    def finished(self, broker: int, plan: FetchPlan) -> None:
+        """It was answered or has failed; to be called before `received` or `failed`."""
+        self._fetches[broker] -= 1
+        for state, generation in plan.tickets:
+            if state.generation == generation:
+                state.in_flight -= 1
+
+    def received(self, ticket: Ticket, result: FetchResult, data: memoryview, frame_size: int) -> bool:
+        """A partition's good answer, a part of an answer of `frame_size` bytes. Batches are cut out; where that
+        fails, `error` stands behind what is whole. Returns False when the answer is of no use any more."""
+        state = ticket.state
+        if ticket.generation != state.generation:
+            return False
+        state.high_watermark = max(state.high_watermark, result.high_watermark)  # I7: a new leader may not know it yet
+        state.log_start = result.log_start_offset
+        state.attempts = 0
+        state.trouble = None
+        at = 0
+        try:
+            while at < len(data):
+                at += self._take_batch(state, data, at, frame_size)
+        except CorruptBatch as error:
+            state.error = error
+        if data and state.fetch_from > state.position:
+            self._to_end(state)
+        return True
+
+    def _take_batch(self, state: PartitionState, data: memoryview, at: int, frame_size: int) -> int:
+        """Put the batch at `at` to the others and return its size."""
+        expected = state.fetch_from
+        left = len(data) - at
+        if left < HEADER_SIZE:
+            state.skip_to = expected + 1
+            raise CorruptBatch(
+                f"{state.tp}: {left} bytes follow the batches before offset {expected}; they are no batch",
+                {"offset": expected, "last_offset": expected},
+            )
+        header = parse_header(data, at)
+        where = {"offset": expected, "last_offset": expected}
+        state.skip_to = expected + 1
+        try:
+            check_bounds(header)
+        except CorruptBatch as error:
+            raise CorruptBatch(f"{state.tp} at offset {expected}: {error.message}", where) from None
+        if header.size > left:
+            raise CorruptBatch(
+                f"{state.tp} at offset {expected}: a batch of {header.size} bytes is cut off after {left}", where
+            )
+        if not header.base_offset <= expected <= header.last_offset:
+            if header.base_offset > expected:
+                state.skip_to = header.base_offset
+                where["last_offset"] = header.base_offset - 1
+            raise CorruptBatch(
+                f"{state.tp}: offset {expected} was asked for, but the batch that came holds "
+                f"{header.base_offset} to {header.last_offset}",
+                where,
+            )
+        size = header.size
+        piece = data[at : at + size]
+        # a small piece of a large answer would keep all of that in memory
+        state.ready.append(Received(piece if len(data) * 4 >= frame_size else memoryview(bytes(piece)), header))
+        state.buffered += size
+        self.buffered += size
+        state.fetch_from = header.next_offset
+        state.last_epoch = header.leader_epoch
+        state.skip_to = -1
+        return size
+
+    def failed(self, ticket: Ticket, error: FlyqError, now: float) -> bool:
+        """A partition's request failed. What may pass is tried again after a while, the rest is the user's.
+        Returns False when the answer is of no use any more."""
+        state = ticket.state
+        if ticket.generation != state.generation:
+            return False
+        if error.retriable:
+            self.postpone(state, error, now)
+        else:
+            state.error = error
+            if isinstance(error, CorruptLog):
+                behind = error.details.get("next")
+                state.skip_to = max(behind if type(behind) is int else 0, state.fetch_from + 1)
+        return True
+
+    def postpone(self, state: PartitionState, error: FlyqError, now: float) -> None:
+        """Try again after a backoff."""
+        state.attempts += 1
+        state.trouble = error
+        state.retry_at = now + self._backoff.delay(state.attempts)
+
+    def next_retry(self, now: float) -> float:
+        """When the next backoff ends; infinity = none is running."""
+        return min((s.retry_at for s in self.partitions.values() if s.retry_at > now), default=_NEVER)
+
+    # -- handing out --------------------------------------------------------------------------------------
+
+    def next_ready(self) -> PartitionState | None:
+        """The partition whose turn it is, of those that have a batch (or an error) to hand out."""
+        for _ in range(len(self._turns)):
+            state = self._turns[0]
+            self._turns.rotate(-1)
+            if not state.paused and (state.ready or state.error is not None):
+                return state
+        return None
+
+    def take(self, state: PartitionState) -> Received:
+        """The first batch of a partition that has one."""
+        received = state.ready.popleft()
+        state.buffered -= received.header.size
+        self.buffered -= received.header.size
+        return received
+
+    def damaged(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
+        """A batch that was taken cannot be decoded: its error stays until the user seeks or skips."""
+        self._clear(state)
+        state.ready.clear()
+        state.buffered = 0
+        state.generation += 1
+        state.in_flight = 0
+        state.error = error
+        state.skip_to = max(header.next_offset, state.position + 1)
+
+    def skip(self, state: PartitionState) -> int:
+        """Go on behind the damage. Returns the offset; -1 = there is none to go behind."""
+        if not isinstance(state.error, FlyqError) or state.skip_to < 0:
+            return -1
+        target = state.skip_to
+        self.move(state, target)
+        return target
+
+    def _clear(self, state: PartitionState) -> None:
+        self.buffered -= state.buffered
+
+    def _to_end(self, state: PartitionState) -> None:
+        """Whoever got data goes behind the others in requests, so that a full answer starves nobody."""
+        if self.partitions.get(state.tp) is state:
+            self.partitions[state.tp] = self.partitions.pop(state.tp)

@@ -1,0 +1,373 @@
+"""Keeps a consumer's `FetchState` supplied: fetches from the leaders, looks positions up, follows the metadata.
+
+Fetches are started by `pump`, a plain function, and come back through callbacks, so the next one is on its way while
+the user works on what the last one brought. A leader that refuses, is gone, keeps silent or has no lease is told to the
+cluster's `watch`; when that finds a newer one, its partitions are fetched there at once, and a fetch that the old one
+has not answered in its time is given up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leader_watch import Behind, is_leadership
+from flyq.client.cluster.metadata import PartitionView
+from flyq.client.consumer.fetch_state import FetchPlan, FetchState, Ticket
+from flyq.client.consumer.partition_state import POLICY, PartitionState
+from flyq.client.consumer.position_resolver import Upkeep
+from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import (
+    ConnectionLost,
+    FlyqError,
+    LeaseExpired,
+    LogTruncated,
+    MetadataError,
+    NotLeader,
+    OffsetOutOfRange,
+    UnknownTopicId,
+    error_from_code,
+)
+from flyq.model.ids import TopicPartition
+from flyq.protocol import apis
+from flyq.protocol.messages.core import FetchResponse, FetchResult, Message
+
+_NEVER = float("inf")
+_TELL_SECONDS = 1.0
+_LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is tried again
+
+
+@dataclass(slots=True, eq=False)
+class _Fetch:
+    """A fetch under way."""
+
+    broker: int
+    connection: Connection
+    plan: FetchPlan
+    sent_at: float
+    suspect_at: float
+    deadline: float
+    given_up: bool = False
+
+    def epochs(self) -> Iterator[tuple[PartitionState, int]]:
+        """Its partitions that still want it, and the leader epoch that was asked."""
+        for ticket, asked in zip(self.plan.tickets, self.plan.request.partitions, strict=True):
+            if ticket.generation == ticket.state.generation:
+                yield ticket.state, asked.leader_epoch
+
+
+class Fetcher:
+    """The shell around a `FetchState`."""
+
+    def __init__(self, cluster: Cluster, settings: ConsumerSettings) -> None:
+        self.state = FetchState(settings, cluster.backoff)
+        self._cluster = cluster
+        self._policy = POLICY[settings.auto_offset_reset]
+        self._watch = cluster.watch
+        self._wait_seconds = settings.fetch_max_wait_ms / 1000
+        self._patience = (settings.fetch_max_wait_ms + cluster.settings.request_timeout_ms) / 1000
+        self._loop = asyncio.get_running_loop()
+        self._fetches: dict[_Fetch, None] = {}
+        self._timer: asyncio.Handle | None = None
+        self._timer_at = _NEVER  # uvloop's handles do not tell it
+        self._waiters: list[asyncio.Future[None]] = []
+        self._seeking: dict[PartitionState, int] = {}
+        """Those whose leader failed, and its epoch."""
+        self._opening: dict[PartitionState, int] = {}
+        """Those that wait for a connection, and to which broker."""
+        self._behind = Behind()
+        self._told_at = -_TELL_SECONDS
+        self._closed = False
+        self.upkeep = Upkeep(cluster, self.state, self._policy, self._changed_by_upkeep)
+        self._replacement_reported = False
+        cluster.on_replaced.add(self._cluster_replaced)
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        """Topics of which all partitions are consumed, also those added later."""
+        return self.upkeep.topics
+
+    @topics.setter
+    def topics(self, topics: tuple[str, ...]) -> None:
+        self.upkeep.topics = topics
+
+    def _changed_by_upkeep(self) -> None:
+        self.pump()
+        self._wake()
+
+    def _cluster_replaced(self, error: FlyqError) -> None:
+        """Report the new reason once: the first `fetch_failed` event named only a lost connection."""
+        state = next(iter(self.state.partitions.values()), None)
+        if state is not None and not self._replacement_reported:
+            self._replacement_reported = True
+            self._cluster.events.emit(
+                "fetch_failed", error.message, quiet=True, error=type(error).__name__, **state.where()
+            )
+
+    def stop(self) -> None:
+        """Ask for nothing more."""
+        self._closed = True
+        self._cluster.on_replaced.discard(self._cluster_replaced)
+        self.upkeep.stop()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._wake()
+
+    # -- waiting ------------------------------------------------------------------------------------------
+
+    async def wait(self, deadline: float | None) -> bool:
+        """Wait until something has come or changed. False = the deadline passed first."""
+        future: asyncio.Future[None] = self._loop.create_future()
+        self._waiters.append(future)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await future
+        except TimeoutError:
+            return False
+        finally:
+            if future in self._waiters:
+                self._waiters.remove(future)
+        return True
+
+    def _wake(self) -> None:
+        waiters, self._waiters = self._waiters, []
+        for future in waiters:
+            if not future.done():
+                future.set_result(None)
+
+    def changed(self) -> None:
+        """The user has moved, paused or assigned: see what is to be done now."""
+        if any(state.reset is not None for state in self.state.partitions.values()):
+            self.upkeep.soon()
+        self.pump()
+        self._wake()
+
+    # -- fetching -----------------------------------------------------------------------------------------
+
+    def pump(self) -> None:
+        """Start what should be fetched now."""
+        if self._closed:
+            return
+        now = self._loop.time()
+        for fetch in [f for f in self._fetches if f.deadline <= now]:
+            del self._fetches[fetch]
+            fetch.connection.abort()  # its calls end with ConnectionLost
+        self._suspect(now)
+        for state in self.state.leaderless(now, self._leader):
+            self._put_off_leaderless(state, now)
+        for broker, plan in self.state.wanted(now, self._leader).items():
+            connection = self._cluster.ready_connection(broker)
+            if connection is None:
+                self._open(broker, plan.tickets)
+            elif connection.throttled_until > now:
+                for ticket in plan.tickets:
+                    ticket.state.retry_at = connection.throttled_until
+            else:
+                self._start(broker, connection, plan, now)
+        self._set_timer(now)
+
+    def _put_off_leaderless(self, state: PartitionState, now: float) -> None:
+        topic = self._cluster.cache.topics.get(state.tp.topic)
+        view = self._leader(state.tp)
+        why = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader now"
+        self._put_off(state, NotLeader(why), now, None, view.leader_epoch if view is not None else -1)
+
+    # -- leaders that fail --------------------------------------------------------------------------------
+
+    def _suspect(self, now: float) -> None:
+        """Ask others about brokers that leave a fetch unanswered for longer than it may wait."""
+        for fetch in [f for f in self._fetches if f.suspect_at <= now]:
+            fetch.suspect_at = _NEVER
+            for state, epoch in fetch.epochs():
+                self._watch.lost(state.tp, fetch.broker, epoch, self._leader_found)
+            self._give_up_moved(fetch)
+
+    def _seek(self, state: PartitionState, broker: int | None, epoch: int, error: FlyqError) -> None:
+        """The partition is put off because of its leader: go on as soon as another is known."""
+        if not is_leadership(error) or self._closed:
+            return
+        if self._watch.has_newer(state.tp, epoch):
+            state.retry_at = 0.0
+        else:
+            self._seeking[state] = epoch
+            self._watch.lost(state.tp, broker, epoch, self._leader_found)
+
+    def _leader_found(self) -> None:
+        """Metadata names newer leaders."""
+        if self._closed:
+            return
+        for state, epoch in list(self._seeking.items()):
+            if self._watch.has_newer(state.tp, epoch):
+                del self._seeking[state]
+                self._opening.pop(state, None)
+                state.retry_at = 0.0
+        now = self._loop.time()
+        for fetch in [f for f in self._fetches if now - f.sent_at >= self._wait_seconds + self._watch.suspect_seconds]:
+            self._give_up_moved(fetch)
+        self.upkeep.soon()
+        self.pump()
+
+    def _give_up_moved(self, fetch: _Fetch) -> None:
+        """Ask the new leaders, whatever the old one may still answer."""
+        if not any(self._watch.has_newer(state.tp, epoch) for state, epoch in fetch.epochs()):
+            return
+        del self._fetches[fetch]
+        fetch.given_up = True
+        self.state.finished(fetch.broker, fetch.plan)
+        if fetch.connection.last_received < fetch.sent_at:
+            fetch.connection.abort()  # nothing at all came: it would only keep others waiting
+
+    def _leader(self, tp: TopicPartition) -> PartitionView | None:
+        return self._cluster.cache.leader(tp.topic, tp.partition)
+
+    def _set_timer(self, now: float) -> None:
+        """A timer that is set for an earlier time stays: it costs one look, a cancelled one stays in the loop."""
+        deadline = min((min(fetch.deadline, fetch.suspect_at) for fetch in self._fetches), default=_NEVER)
+        at = min(self.state.next_retry(now), deadline)
+        if self._timer is not None:
+            if now < self._timer_at <= at and not self._timer.cancelled():
+                return
+            self._timer.cancel()
+            self._timer = None
+        if at < _NEVER:
+            self._timer, self._timer_at = self._loop.call_at(at, self._fired), at
+
+    def _fired(self) -> None:
+        """The timer is used up, also when the loop has rounded it to a moment before its time."""
+        self._timer = None
+        self.pump()
+
+    def _start(self, broker: int, connection: Connection, plan: FetchPlan, now: float) -> None:
+        self.state.started(broker, plan)
+        suspect_at = now + self._wait_seconds + self._watch.suspect_seconds
+        fetch = _Fetch(broker, connection, plan, now, suspect_at, now + self._patience)
+        self._fetches[fetch] = None
+        answer = connection.start_call(apis.FETCH, plan.request)
+        answer.add_done_callback(functools.partial(self._answered, fetch))
+
+    def _open(self, broker: int, tickets: list[Ticket]) -> None:
+        """Connect first; until then these partitions wait."""
+        for ticket in tickets:
+            state = ticket.state
+            state.retry_at = _NEVER
+            self._opening[state] = broker
+            view = self._leader(state.tp)
+            self._seeking[state] = epoch = view.leader_epoch if view is not None else -1
+            self._watch.lost(state.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
+        self._cluster.open_soon(broker).add_done_callback(functools.partial(self._opened, broker, tickets))
+
+    def _opened(self, broker: int, tickets: list[Ticket], task: asyncio.Task[Connection]) -> None:
+        if self._closed:
+            return
+        error = None if task.cancelled() else task.exception()
+        now = self._loop.time()
+        for state, generation in tickets:
+            if self._opening.get(state) != broker:
+                continue  # it has gone elsewhere
+            del self._opening[state]
+            epoch = self._seeking.pop(state, -1)
+            if state.generation != generation:
+                continue
+            state.retry_at = 0.0
+            if isinstance(error, FlyqError):
+                self._put_off(state, error, now, broker, epoch)
+            else:
+                self._watch.found(state.tp, self._leader_found)
+        self.pump()
+
+    def _answered(self, fetch: _Fetch, answer: asyncio.Future[tuple[Message, memoryview]]) -> None:
+        if fetch.given_up:
+            answer.cancelled() or answer.exception()
+            return
+        self._fetches.pop(fetch, None)
+        self.state.finished(fetch.broker, fetch.plan)
+        if self._closed:
+            answer.cancelled() or answer.exception()
+            return
+        error = ConnectionLost("the call was given up") if answer.cancelled() else answer.exception()
+        if error is None:
+            response, payload = answer.result()
+            if isinstance(response, FetchResponse) and self._fits(fetch.plan, response, payload):
+                self._take(fetch, response, payload)
+            else:
+                error = ConnectionLost("the broker's answer does not fit the fetch")
+        if error is not None:
+            self._fail(fetch, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
+        self.pump()
+        self._wake()
+
+    @staticmethod
+    def _fits(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:
+        return len(response.partitions) == len(plan.tickets) and sum(
+            max(result.size, 0) for result in response.partitions
+        ) == len(payload)
+
+    def _take(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
+        at, now, plan = 0, self._loop.time(), fetch.plan
+        for ticket, result, asked in zip(plan.tickets, response.partitions, plan.request.partitions, strict=True):
+            data = payload[at : at + result.size]
+            at += len(data)
+            if result.error:
+                self._refused(ticket, result, now, fetch.broker, asked.leader_epoch)
+                continue
+            trouble = ticket.state.trouble
+            if self.state.received(ticket, result, data, len(payload)) and trouble is not None:
+                self._replacement_reported = False
+                self._cluster.events.emit("fetch_recovered", f"{ticket.state.tp} is read again", **ticket.state.where())
+            if not result.lease:  # L9: it cannot show that it still leads
+                self._seek(ticket.state, fetch.broker, asked.leader_epoch, LeaseExpired())
+            elif self._seeking or self._watch.lost_leaders or self._behind.times:
+                self._behind.times.pop(ticket.state, None)
+                self._seeking.pop(ticket.state, None)
+                self._watch.found(ticket.state.tp, self._leader_found)
+
+    def _refused(self, ticket: Ticket, result: FetchResult, now: float, broker: int, epoch: int) -> None:
+        error = error_from_code(result.error, result.message, result.details)
+        state = ticket.state
+        if ticket.generation != state.generation:
+            return
+        if isinstance(error, OffsetOutOfRange | LogTruncated):
+            state.high_watermark = -1
+        if isinstance(error, OffsetOutOfRange):
+            self.upkeep.out_of_range(state, error)
+        elif error.retriable:
+            if isinstance(error, MetadataError):
+                self._cluster.take_hint(state.tp.topic, state.tp.partition, error)
+            self._put_off(state, error, now, broker, epoch)
+        else:
+            self.state.failed(ticket, type(error)(f"{state.tp}: {error.message}", error.details), now)
+
+    def _fail(self, fetch: _Fetch, error: FlyqError) -> None:
+        now = self._loop.time()
+        for ticket, asked in zip(fetch.plan.tickets, fetch.plan.request.partitions, strict=True):
+            if ticket.generation != ticket.state.generation:
+                continue
+            if error.retriable:
+                self._put_off(ticket.state, error, now, fetch.broker, asked.leader_epoch)
+            else:
+                self.state.failed(ticket, error, now)
+
+    def _put_off(
+        self, state: PartitionState, error: FlyqError, now: float, broker: int | None = None, epoch: int = -1
+    ) -> None:
+        """Try again later, or as soon as there is another leader than `broker` of `epoch`. Told once, not at every
+        attempt."""
+        if state.trouble is None:
+            quiet = now - self._told_at < _TELL_SECONDS  # a broker that is gone is one line, not one a partition
+            self._told_at = self._told_at if quiet else now
+            self._cluster.events.emit(
+                "fetch_failed", f"{state.tp} cannot be read now and is tried again: {error.message}", quiet=quiet,
+                error=type(error).__name__, **state.where(),
+            )  # fmt: skip
+        self.state.postpone(state, error, now)
+        soon = self._behind.delay(state, error, epoch)
+        if soon is not None:
+            state.retry_at = min(state.retry_at, now + soon)
+        elif isinstance(error, UnknownTopicId) or self._leader(state.tp) is None or not is_leadership(error):
+            self.upkeep.refresh(state.tp.topic)
+        else:
+            self._seek(state, broker, epoch, error)

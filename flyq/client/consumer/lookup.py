@@ -1,0 +1,174 @@
+"""Records found by a secondary index, from all partitions of a topic: within a partition by offset, between them by
+timestamp.
+
+Each partition's leader is asked page by page, up to what the partition held when the look-up began. Memory: one page a
+partition.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+
+import msgspec
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leaders import Led, ask_leaders, first_error
+from flyq.client.consumer.decode import check, to_records
+from flyq.client.records import ConsumerRecord
+from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
+from flyq.protocol import apis
+from flyq.protocol.messages.lookup import (
+    ALL_FOUND,
+    FROM_EDGE,
+    LookupPartition,
+    LookupRequest,
+    LookupResponse,
+    LookupResult,
+)
+from flyq.records.header import iter_headers
+
+_AT_ONCE = 8
+"""Partitions asked side by side: each may hold a page in memory."""
+_BATCH_BYTES = 1 << 20
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    """What is looked for."""
+
+    field: str
+    value: bytes
+    prefix: bool
+    newest_first: bool
+    limit: int | None
+    start: dict[int, int]
+    """By partition: the first offset, or, newest first, the one behind it."""
+
+
+def wanted(
+    field: str,
+    value: bytes | str,
+    *,
+    prefix: bool,
+    newest_first: bool,
+    limit: int | None,
+    start: Mapping[int, int] | None,
+) -> Wanted:
+    """Checked. Raises `UsageError`."""
+    if not isinstance(value, bytes | str) or not isinstance(field, str):
+        raise UsageError("lookup takes the text of a field, and a value of bytes or text")
+    data = value.encode() if isinstance(value, str) else value
+    if len(data) > MAX_LOOKUP_VALUE:
+        raise UsageError(f"a value of {len(data)} bytes cannot be looked up; {MAX_LOOKUP_VALUE} are allowed")
+    if limit is not None and (type(limit) is not int or limit < 0):
+        raise UsageError(f"limit is a number from 0 on, or None, not {limit!r}")
+    places = dict(start or {})
+    for partition, offset in places.items():
+        if type(offset) is not int or not 0 <= offset < 2**63:
+            raise UsageError(f"start has an offset for each partition, not {offset!r} for {partition!r}")
+    return Wanted(field, data, prefix, newest_first, limit, places)
+
+
+class _Stream:
+    """One partition's records on their way."""
+
+    def __init__(self, cluster: Cluster, tp: TopicPartition, what: Wanted) -> None:
+        self.records: deque[ConsumerRecord] = deque()
+        self._cluster = cluster
+        self._tp = tp
+        self._what = what
+        self._start = what.start.get(tp.partition, FROM_EDGE)
+        self._end = -1
+        self._done = False
+
+    async def fill(self) -> bool:
+        """Have a record at hand. False = there are no more."""
+        while not self.records and not self._done:
+            result, payload = await self._page()
+            if self._end < 0:
+                self._end = result.high_watermark
+            self.records.extend(self._decoded(result, payload))
+            self._start = result.next
+            self._done = result.next == ALL_FOUND or (not self._what.newest_first and result.next >= self._end)
+        return bool(self.records)
+
+    def _decoded(self, result: LookupResult, payload: memoryview) -> list[ConsumerRecord]:
+        settings = ConsumerSettings()
+        held: dict[int, ConsumerRecord] = {}
+        hits = set(result.offsets)
+        for at, header in iter_headers(payload):
+            batch = payload[at : at + header.size]
+            check(batch, header, check_crc=True, max_decompressed=settings.max_decompressed_bytes)
+            records = to_records(self._tp.topic, self._tp.partition, batch, header, 0)
+            held.update((record.offset, record) for record in records if record.offset in hits)
+        try:
+            return [held[offset] for offset in result.offsets if offset < self._end]
+        except KeyError as error:
+            raise CorruptBatch(f"{self._tp}: the answer to a look-up lacks the record at offset {error}") from None
+
+    async def _page(self) -> tuple[LookupResult, memoryview]:
+        what, payloads = self._what, [memoryview(b"")]
+        limit = MAX_LOOKUP_HITS if what.limit is None else max(1, min(what.limit, MAX_LOOKUP_HITS))
+
+        async def ask(connection: Connection, led: list[Led]) -> list[LookupResult]:
+            part = LookupPartition(led[0].topic_id, self._tp.partition, self._start, led[0].leader_epoch)
+            request = LookupRequest([part], what.field, what.value, what.prefix, what.newest_first, limit, _BATCH_BYTES)
+            response, payload = await self._cluster.request(connection, apis.LOOKUP, request, LookupResponse)
+            payloads[0] = payload
+            return response.partitions
+
+        outcome = await ask_leaders(self._cluster, [self._tp], ask)
+        first_error(outcome)
+        result = outcome[self._tp]
+        assert isinstance(result, LookupResult)
+        return result, payloads[0]
+
+
+async def look_up(
+    cluster: Cluster, topic: str, what: Wanted, partitions: Iterable[int] | None = None
+) -> AsyncIterator[ConsumerRecord]:
+    """The records, by timestamp between partitions. Raises `UnknownIndex`, `UnknownTopic`, `UnknownPartition`,
+    `CorruptBatch`, and what no retry helps against."""
+    count = len((await cluster.topic(topic)).partitions)
+    numbers = range(count) if partitions is None else sorted(set(partitions))
+    for number in (*numbers, *what.start):
+        if not 0 <= number < count:
+            raise UnknownPartition(f"{topic} has the partitions 0 to {count - 1}, not {number}")
+    streams = [_Stream(cluster, TopicPartition(topic, number), what) for number in numbers]
+    left = what.limit
+    empty: Sequence[_Stream] = streams
+    while left is None or left > 0:
+        if empty:
+            await _fill(empty)
+        streams = [stream for stream in streams if stream.records]
+        if not streams:
+            return
+        if what.newest_first:
+            chosen = max(streams, key=lambda stream: stream.records[0].timestamp)
+        else:
+            chosen = min(streams, key=lambda stream: stream.records[0].timestamp)
+        yield chosen.records.popleft()
+        empty = () if chosen.records else (chosen,)
+        if left is not None:
+            left -= 1
+
+
+async def _fill(streams: Sequence[_Stream]) -> None:
+    """Some side by side; the first error ends all."""
+    gate = asyncio.Semaphore(_AT_ONCE)
+
+    async def one(stream: _Stream) -> None:
+        async with gate:
+            await stream.fill()
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for stream in streams:
+                group.create_task(one(stream))
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None

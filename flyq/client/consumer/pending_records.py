@@ -1,0 +1,96 @@
+"""What is on its way to the user: the batch whose records are handed out, and what a call has gathered so far."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from flyq.client.consumer.partition_state import PartitionState
+from flyq.client.records import ConsumerRecord
+from flyq.model.ids import TopicPartition
+
+
+class Chunk:
+    """The records of a decoded batch; those before `at` have been handed out. It counts for nothing once its
+    partition's `generation` is another one."""
+
+    __slots__ = ("at", "generation", "next_offset", "records", "state")
+
+    def __init__(self, state: PartitionState, records: list[ConsumerRecord], next_offset: int) -> None:
+        self.state = state
+        self.generation = state.generation
+        self.records = records
+        self.next_offset = next_offset
+        self.at = 0
+
+    @property
+    def is_valid(self) -> bool:
+        """Does the partition still go on from here? Else its position is not this chunk's to set."""
+        return self.generation == self.state.generation
+
+    def take(self, limit: int) -> list[ConsumerRecord]:
+        """Hand out up to `limit` of what is left (there is something); the position moves behind it."""
+        at, records = self.at, self.records
+        end = self.at = min(at + limit, len(records))
+        if end < len(records):
+            self.state.position = records[end - 1].offset + 1
+            return records[at:end]
+        self.state.position = self.next_offset
+        self.records = []  # the list is the user's now, who may put things into it
+        return records[at:] if at else records
+
+
+class _Start:
+    """Where a partition stood before a call took something from it."""
+
+    __slots__ = ("moves", "position", "state", "topic_id")
+
+    def __init__(self, state: PartitionState) -> None:
+        self.state = state
+        self.position = state.position
+        self.moves = state.moves
+        self.topic_id = state.topic_id
+
+
+class Gathered:
+    """The records that a call has gathered, and where each partition stood before, should the call be cancelled."""
+
+    __slots__ = ("_starts", "count", "records")
+
+    def __init__(self) -> None:
+        self.records: dict[TopicPartition, list[ConsumerRecord]] = {}
+        self.count = 0
+        self._starts: dict[TopicPartition, _Start] = {}
+
+    def add(self, chunk: Chunk, limit: int) -> None:
+        """Take up to `limit` records of a chunk."""
+        state = chunk.state
+        tp = state.tp
+        start = self._starts.get(tp)
+        if start is not None and start.state is not state:
+            self.drop(tp)  # read under an earlier assignment
+        if start is None or start.state is not state or start.moves != state.moves:
+            self._starts[tp] = _Start(state)
+        records = chunk.take(limit)
+        self.count += len(records)
+        if tp in self.records:
+            self.records[tp] += records
+        else:
+            self.records[tp] = records
+
+    def drop(self, tp: TopicPartition) -> None:
+        """The user has gone elsewhere: what comes from before that is not handed out."""
+        self._starts.pop(tp, None)
+        self.count -= len(self.records.pop(tp, ()))
+
+    def drop_stale(self, assigned: Mapping[TopicPartition, PartitionState]) -> None:
+        """Drop the records of partitions that have been unassigned or recreated since they were read."""
+        for tp, start in list(self._starts.items()):
+            if assigned.get(tp) is not start.state or start.topic_id != start.state.topic_id:
+                self.drop(tp)
+
+    def starts(self) -> Iterator[tuple[PartitionState, int]]:
+        """Partitions that nobody has moved since, and where to go back to. What came before a move stays taken:
+        its place was left on purpose."""
+        for start in self._starts.values():
+            if start.state.moves == start.moves:
+                yield start.state, start.position

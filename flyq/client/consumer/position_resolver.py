@@ -1,0 +1,200 @@
+"""What a consumer's reading needs in several steps: newer metadata, positions that are looked up because the user or
+`auto_offset_reset` wants it, topics that grow, are made again or vanish. One background task, which sleeps when there
+is nothing to do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.leaders import list_offsets
+from flyq.client.consumer.fetch_state import FetchState, Ticket
+from flyq.client.consumer.partition_state import PartitionState, Reset
+from flyq.model.errors import (
+    FlyqError,
+    OffsetOutOfRange,
+    UnknownPartition,
+    UnknownTopic,
+    UnknownTopicId,
+    UsageError,
+)
+from flyq.model.ids import TopicPartition
+from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
+
+_LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is tried again
+
+
+class Upkeep:
+    """`policy` is where to go when an offset is gone (None = nowhere); `on_change` is called after every round."""
+
+    def __init__(
+        self, cluster: Cluster, state: FetchState, policy: Reset | None, on_change: Callable[[], None]
+    ) -> None:
+        self.topics: tuple[str, ...] = ()
+        self.pinned = False
+        """A group gives partitions of one topic id, and takes them back when the topic is gone: a topic that was made
+        again is another one."""
+        self.resumes_at_log_start = False
+        """Whether an offset below the log start moves there, regardless of the policy."""
+        self.on_recreated: Callable[[PartitionState], None] = lambda state: None
+        self.state = state
+        self._cluster = cluster
+        self._policy = policy
+        self._on_change = on_change
+        self._work = asyncio.Event()
+        self._stale: set[str] = set()
+        self._task = cluster.spawn(self._maintain(), "flyq-consumer")
+
+    def stop(self) -> None:
+        """Do nothing more."""
+        self._task.cancel()
+
+    def soon(self) -> None:
+        """There are positions to be looked up."""
+        self._work.set()
+
+    def refresh(self, topic: str) -> None:
+        """Ask for a topic's metadata."""
+        self._stale.add(topic)
+        self._work.set()
+
+    def reset(self, state: PartitionState, reset: Reset, why: str) -> None:
+        """Go on elsewhere, as `auto_offset_reset` says."""
+        to = "the earliest" if reset.at == AT_EARLIEST else "the latest"
+        self._cluster.events.emit(
+            "offset_reset", f"{why}; going on at {to} offset", old=state.fetch_from, **state.where()
+        )
+        self.state.look_up(state, reset)
+        state.anew = True
+        self._work.set()
+
+    def out_of_range(self, state: PartitionState, error: OffsetOutOfRange) -> None:
+        """What was received comes first: the records before the gap are good."""
+        why = f"offset {state.fetch_from} is not in the log: {error.message}"
+        if self._policy is None:
+            why += "; seek to one that is, or set auto_offset_reset"
+        state.error = OffsetOutOfRange(f"{state.tp}: {why}", error.details)
+        if state.position == state.fetch_from:
+            self.overcome(state)
+
+    def overcome(self, state: PartitionState) -> bool:
+        """The user has come to the partition's error. Does `auto_offset_reset` say how to go on?"""
+        if self._policy is None or not isinstance(state.error, OffsetOutOfRange):
+            return False
+        to_start = self.resumes_at_log_start and state.fetch_from < state.error.details.get("start", 0)
+        self.reset(state, Reset(AT_EARLIEST) if to_start else self._policy, state.error.message)
+        return True
+
+    def unplaced(self) -> bool:
+        """With `auto_offset_reset="none"` a partition without a position is an error of its reader, not silence: True
+        when one got that error now."""
+        found = False
+        for state in self.state.partitions.values() if self._policy is None else ():
+            if state.fetch_from < 0 and state.reset is None and state.error is None and not state.paused:
+                state.error = UsageError(f"{state.tp} has no position: seek to one, or set auto_offset_reset")
+                found = True
+        return found
+
+    async def _maintain(self) -> None:
+        """Refresh metadata and look positions up, whenever there is reason to; and now and then without."""
+        attempt = 0
+        period = self._cluster.settings.metadata_max_age_ms / 1000
+        while True:
+            try:
+                async with asyncio.timeout(period):
+                    await self._work.wait()
+            except TimeoutError:
+                pass  # the cluster refreshes by itself; look whether topics have grown
+            self._work.clear()
+            try:
+                stale, self._stale = self._stale, set()
+                if stale:
+                    await self._cluster.refresh(stale)
+                self._follow()
+                self._grow()
+                gone = {tp.topic for tp in self.state.partitions if tp.topic not in self._cluster.cache.topics}
+                left = await self._look_up()
+                if gone:  # it may be made again: ask, ever more slowly, until it is
+                    self._stale |= gone
+                    left = True
+            except FlyqError:
+                left = True  # told by the cluster's event
+                self._stale |= stale
+            attempt = attempt + 1 if left else 0
+            self._on_change()
+            if left:
+                self._work.set()
+                await asyncio.sleep(self._cluster.backoff.delay(attempt))
+
+    def _follow(self) -> None:
+        """Take over what the metadata says of the topics: which are made again or gone."""
+        cache = self._cluster.cache
+        for state in self.state.partitions.values():
+            view = cache.topics.get(state.tp.topic)
+            if view is None:
+                if state.tp.topic in cache.errors and state.error is None and not self.pinned:
+                    state.error = cache.errors[state.tp.topic]
+            elif view.topic_id != state.topic_id and not self.pinned:
+                state.topic_id = view.topic_id
+                state.high_watermark = -1
+                self.on_recreated(state)
+                if state.reset is not None:
+                    self.state.look_up(state, state.reset)  # in the new one
+                elif self._policy is None:
+                    self.state.move(state, -1)
+                    state.error = UnknownTopicId(
+                        f"{state.tp.topic} was deleted and made again; its offsets start anew: seek to one"
+                    )
+                else:
+                    self.reset(state, Reset(AT_EARLIEST), f"{state.tp}: the topic was deleted and made again")
+
+    def _grow(self) -> None:
+        """Partitions that a topic got later are read from their start: nothing in them was missed yet."""
+        wanted: dict[TopicPartition, int] = {tp: state.topic_id for tp, state in self.state.partitions.items()}
+        new: list[TopicPartition] = []
+        for topic in self.topics:
+            view = self._cluster.cache.topics.get(topic)
+            for partition in range(len(view.partitions) if view is not None else 0):
+                tp = TopicPartition(topic, partition)
+                if view is not None and tp not in wanted:
+                    wanted[tp] = view.topic_id
+                    new.append(tp)
+        if new:
+            self.state.assign(wanted.items(), Reset(AT_EARLIEST))
+            names = ", ".join(map(str, new))
+            self._cluster.events.emit("partitions_added", f"new partitions: {names}", partitions=list(map(str, new)))
+
+    async def _look_up(self) -> bool:
+        """Ask for the positions that are to be reset. True = some are still open."""
+        asked = [Ticket(state, state.generation) for state in self.state.partitions.values() if state.reset is not None]
+        at = {state.tp: state.reset.at for state, _ in asked if state.reset is not None}
+        if not asked:
+            return False
+        answers = await list_offsets(self._cluster, at, timeout=_LOOKUP_SECONDS)
+        ends = [tp for tp, a in answers.items() if isinstance(a, OffsetResult) and a.offset < 0]
+        if ends:  # nothing is that new: go on at the end
+            answers |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
+            # A record written between the two requests would be skipped.
+            again = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
+            answers |= {tp: a for tp, a in again.items() if isinstance(a, FlyqError) or a.offset >= 0}
+        self._follow()  # an answer counts only for the topic that was asked
+        left = False
+        for state, generation in asked:
+            tp, answer = state.tp, answers[state.tp]
+            if state.generation != generation:
+                left |= state.reset is not None  # the user has moved on meanwhile
+            elif not isinstance(answer, FlyqError):
+                self.state.move(state, answer.offset)
+            elif answer.retriable or (self.pinned and isinstance(answer, UnknownTopic | UnknownPartition)):
+                left = True
+                if state.trouble is None:
+                    self._cluster.events.emit(
+                        "fetch_failed", f"{tp}: the position cannot be looked up now: {answer.message}",
+                        error=type(answer).__name__, **state.where(),
+                    )  # fmt: skip
+                state.trouble = answer
+            elif state.error is None:
+                state.error = answer
+        return left

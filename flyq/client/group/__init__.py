@@ -1,0 +1,1 @@
+"""Consumer group membership, commits and the handler runner."""

@@ -1,0 +1,198 @@
+"""What a consumer of a group holds, and how far its work is: what is in the user's hands, done, and committed. Pure.
+
+A record is done when the next call on the consumer is made, not when it is handed out; a commit names what is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from flyq.client.consumer.partition_state import PartitionState
+from flyq.client.group.commit_tracker import GapFree
+from flyq.client.group.member import PartitionKey
+from flyq.client.records import OffsetAndMetadata
+from flyq.model.ids import TopicPartition
+
+
+class Holding:
+    """One partition, from when it is given until it is given back or lost. `index`: of the entry that a consumer
+    without membership replaces. `state` None: where it begins is not known yet. `at_work`: records that the handlers of
+    `run` are at, `top` the last of those that they have begun. `ready`: records may be handed out. `resume`: where it
+    goes on because the offset after what was read is not in the log; counts once all that was read before is done."""
+
+    __slots__ = (
+        "at_work",
+        "committed",
+        "done",
+        "gone",
+        "handed",
+        "index",
+        "key",
+        "ready",
+        "resume",
+        "revoked",
+        "serial",
+        "state",
+        "top",
+        "tp",
+        "tracker",
+    )  # fmt: skip
+
+    def __init__(self, key: PartitionKey, serial: int) -> None:
+        self.key = key
+        self.serial = serial
+        self.tp: TopicPartition | None = None
+        self.state: PartitionState | None = None
+        self.index = 0
+        self.handed: OffsetAndMetadata | None = None
+        self.done: OffsetAndMetadata | None = None
+        self.committed: OffsetAndMetadata | None = None
+        self.tracker: GapFree | None = None
+        self.at_work = 0
+        self.top = -1
+        self.ready = False
+        self.resume: int | None = None
+        self.revoked = False
+        self.gone = False
+
+    def begin_at(self, committed: OffsetAndMetadata | None, index: int) -> None:
+        """What the group has committed for it."""
+        self.committed = self.done = committed
+        self.index = index
+
+    def begins_at(self, offset: int) -> None:
+        """No record before that was done by anybody in the group; counts only where nothing was committed."""
+        if self.done is None and offset >= 0:
+            self.done = OffsetAndMetadata(offset)
+
+    def began(self) -> None:
+        """Its position was looked up: it begins there, whatever a call has taken from it and not handed out yet. So it
+        does when an offset is not in the log any more: else whoever gets it next would be sent elsewhere."""
+        if self.state is not None:
+            self._sent_elsewhere(self.state)
+            self._resume()
+            self.begins_at(self.state.moved_to)
+            if self.done is not None and self.done.offset in self.state.empty:
+                self.done = OffsetAndMetadata(self.state.empty.stop, self.done.metadata)
+
+    def _sent_elsewhere(self, state: PartitionState) -> None:
+        if state.anew and state.moved_to >= 0:
+            state.anew = False
+            self.resume = state.moved_to
+
+    def _resume(self) -> None:
+        unfinished = self.tracker is not None and self.tracker.oldest is not None
+        if self.resume is not None and self.handed is None and not self.at_work and not unfinished:
+            self.moved(self.resume)
+
+    def goes_on(self) -> None:
+        """Records come from where it was sent: with them that place is done."""
+        if self.state is not None:
+            self._sent_elsewhere(self.state)
+        self._resume()
+        self.resume = None
+
+    def hand_out(self, first_offset: int, next_offset: int, leader_epoch: int) -> None:
+        """Records from `first_offset` to `next_offset` go into the user's hands."""
+        self.goes_on()
+        self.begins_at(first_offset)
+        self.handed = OffsetAndMetadata(next_offset, "", leader_epoch)
+
+    def finish(self) -> None:
+        """What was handed out is done."""
+        if self.handed is not None:
+            self.done, self.handed = self.handed, None
+        self._resume()
+
+    def moved(self, offset: int) -> None:
+        """The user has sought: that is where the group goes on. What is in hand counts no more."""
+        self.handed = self.tracker = self.resume = None
+        if self.state is not None:
+            self.state.anew = False
+        self.top = -1
+        self.done = OffsetAndMetadata(offset)
+
+    def tracked(self) -> None:
+        """The handlers of `run` are further."""
+        if self.tracker is not None and self.tracker.committable is not None:
+            self.done = OffsetAndMetadata(self.tracker.committable, "", self.tracker.leader_epoch)
+
+    @property
+    def is_settled(self) -> bool:
+        """Is nothing of it in the user's hands, and may everything that was done be committed?"""
+        if self.handed is not None or self.at_work:
+            return False
+        oldest = None if self.tracker is None else self.tracker.oldest
+        return oldest is None or oldest > self.top
+
+
+class Holdings:
+    """All of a consumer, by partition and by key. Those that were asked back stay until they are released."""
+
+    def __init__(self) -> None:
+        self.by_key: dict[PartitionKey, Holding] = {}
+        self.by_tp: dict[TopicPartition, Holding] = {}
+        self.in_hand: dict[Holding, None] = {}
+        self.lost_in_hand: dict[TopicPartition, None] = {}
+        """Partitions that were lost with records in the user's hands, or done and not committed."""
+
+    def add(self, holding: Holding) -> None:
+        """It was given."""
+        self.by_key[holding.key] = holding
+
+    def place(self, holding: Holding, tp: TopicPartition, state: PartitionState) -> None:
+        """It is read from now on."""
+        holding.tp, holding.state = tp, state
+        self.by_tp[tp] = holding
+
+    def recreated(self, state: PartitionState) -> None:
+        """Start over in a manually assigned partition whose topic has a new id."""
+        if (old := self.of(state)) is not None:
+            self.remove([old], lost=False)
+            new = Holding((state.topic_id, state.tp.partition), 0)
+            new.ready = True
+            self.add(new)
+            self.place(new, state.tp, state)
+
+    def matching(self, serials: Mapping[PartitionKey, int]) -> list[Holding]:
+        """Those of exactly these adoptions."""
+        found = (self.by_key.get(key) for key in serials)
+        return [h for h in found if h is not None and h.serial == serials[h.key]]
+
+    def remove(self, holdings: Iterable[Holding], *, lost: bool) -> None:
+        """They were released, or are lost."""
+        for holding in holdings:
+            if self.by_key.get(holding.key) is holding:
+                del self.by_key[holding.key]
+            if holding.tp is not None and self.by_tp.get(holding.tp) is holding:
+                del self.by_tp[holding.tp]
+                if lost and (holding.handed is not None or holding.done != holding.committed):
+                    self.lost_in_hand[holding.tp] = None
+            self.in_hand.pop(holding, None)
+            holding.handed = None
+            holding.gone = True
+
+    def of(self, state: PartitionState) -> Holding | None:
+        """The holding that is read through this state."""
+        holding = self.by_tp.get(state.tp)
+        return holding if holding is not None and holding.state is state else None
+
+    def finish(self) -> bool:
+        """The next call is made: what was in hand is done. False = nothing was."""
+        if not self.in_hand:
+            return False
+        for holding in self.in_hand:
+            holding.finish()
+        self.in_hand.clear()
+        return True
+
+    def due(self) -> dict[Holding, OffsetAndMetadata]:
+        """What is done and not committed. Where a partition began without a committed offset, that place counts too:
+        else whoever gets it next would begin somewhere else, and skip what came between."""
+        due: dict[Holding, OffsetAndMetadata] = {}
+        for holding in self.by_key.values():
+            holding.tracked()
+            holding.began()
+            if holding.done is not None and holding.done != holding.committed:
+                due[holding] = holding.done
+        return due

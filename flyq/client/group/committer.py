@@ -1,0 +1,146 @@
+"""Commits of one consumer: one request at a time, and what is asked for meanwhile goes into the next one together."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.group.assignment import Holding
+from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership import Stamp
+from flyq.client.group.offsets import as_partition, send_commit
+from flyq.client.records import OffsetAndMetadata
+from flyq.model.errors import (
+    ClientClosed,
+    CommitFailed,
+    FencedMember,
+    FlyqError,
+    NotOwner,
+    OffsetConflict,
+    StaleMemberEpoch,
+    UnknownMember,
+)
+from flyq.model.limits import MAX_COMMIT_ENTRIES
+from flyq.protocol.messages.offset import OffsetCommitRequest, OffsetCommitResult
+
+_GONE = (UnknownMember, FencedMember, StaleMemberEpoch, NotOwner)
+
+Wanted = Mapping[Holding, OffsetAndMetadata]
+Outcome = dict[Holding, FlyqError | None]
+Results = dict[PartitionKey, OffsetCommitResult | FlyqError]
+
+
+class Committer:
+    """`stamp` says who commits, and which of these partitions are still his; `is_member`: else it compares and sets."""
+
+    def __init__(
+        self, cluster: Cluster, group: bytes, stamp: Callable[[Mapping[PartitionKey, int]], Stamp], *, is_member: bool
+    ) -> None:
+        self._cluster = cluster
+        self._group = group
+        self._stamp = stamp
+        self._is_member = is_member
+        self._loop = asyncio.get_running_loop()
+        self._next: dict[Holding, OffsetAndMetadata] = {}
+        self._answer: asyncio.Future[Outcome] | None = None
+        self._sent: asyncio.Future[Outcome] | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    async def commit(self, wanted: Wanted) -> Outcome:
+        """What became of each. Offsets that are asked for while a commit is under way are gathered, the last of each
+        partition counts. Takes at most `request_timeout_ms` from when it is sent; to give up earlier is safe."""
+        for holding, offset in wanted.items():
+            as_partition(holding.key, offset, None)  # refused here, not in the background
+        self._next.update(wanted)
+        if self._answer is None:
+            self._answer = self._loop.create_future()
+        answer = self._answer
+        if self._task is None or self._task.done():
+            self._task = self._cluster.spawn(self._work(), "flyq-commit")
+            self._task.add_done_callback(self._ended)
+        outcome = await asyncio.shield(answer)
+        return {holding: outcome.get(holding) for holding in wanted}
+
+    def stop(self) -> None:
+        """Nothing more is sent. Who waits for a commit gets `ClientClosed`."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _work(self) -> None:
+        while self._answer is not None:
+            batch, answer = self._next, self._answer
+            self._next, self._answer, self._sent = {}, None, answer
+            try:
+                outcome: Outcome = {}
+                entries = list(batch.items())
+                for at in range(0, len(entries), MAX_COMMIT_ENTRIES):
+                    outcome.update(await self._send(dict(entries[at : at + MAX_COMMIT_ENTRIES])))
+                answer.set_result(outcome)
+            except FlyqError as error:
+                answer.set_exception(error)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """When it was stopped, nobody sends what was under way or waited for its turn."""
+        closed = ClientClosed("the consumer was closed before the commit was confirmed")
+        error = closed if task.cancelled() else task.exception()
+        if error is None:
+            return
+        for answer in (self._sent, self._answer):
+            if answer is not None and not answer.done():
+                answer.set_exception(error)
+                answer.exception()  # looked at, so that asyncio does not complain when nobody waits any more
+        self._next, self._answer = {}, None
+
+    async def _send(self, batch: Wanted) -> Outcome:
+        stamp = self._stamp({holding.key: holding.serial for holding in batch})
+        mine = {h: offset for h, offset in batch.items() if h.key in stamp.held and not h.gone}
+        outcome: Outcome = {h: _too_late(h, "it is not this consumer's any more") for h in batch if h not in mine}
+        if not mine:
+            return outcome
+        deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
+        results = await self._ask(stamp, mine, deadline)
+        if refused := {h: offset for h, offset in mine.items() if isinstance(results[h.key], OffsetConflict)}:
+            results |= await self._past_own(stamp, refused, deadline)
+        for holding, offset in mine.items():
+            outcome[holding] = _judged(holding, offset, results[holding.key])
+        return outcome
+
+    async def _past_own(self, stamp: Stamp, wanted: Wanted, deadline: float) -> Results:
+        """A conflict may be one with an earlier commit of this consumer, whose answer was lost. Under its first number
+        whatever it has committed counts as done, and is named (O1): that is replaced. What somebody else has committed
+        is a conflict again."""
+        results = await self._ask(stamp._replace(seq=1), wanted, deadline)
+        own: dict[Holding, OffsetAndMetadata] = {}
+        for holding, offset in wanted.items():
+            if isinstance(there := results[holding.key], OffsetCommitResult):
+                holding.index = there.index
+                own[holding] = offset
+        return results | await self._ask(stamp, own, deadline) if own else results
+
+    async def _ask(self, stamp: Stamp, wanted: Wanted, deadline: float) -> Results:
+        parts = [as_partition(h.key, offset, None if self._is_member else h.index) for h, offset in wanted.items()]
+        request = OffsetCommitRequest(self._group, stamp.member, stamp.epoch, stamp.seq, parts)
+        return await send_commit(self._cluster, request, deadline)
+
+
+def _judged(holding: Holding, offset: OffsetAndMetadata, result: OffsetCommitResult | FlyqError) -> FlyqError | None:
+    if isinstance(result, _GONE):
+        return _too_late(holding, result.message)
+    if isinstance(result, OffsetConflict):
+        return OffsetConflict(
+            f"{holding.tp}: somebody else has committed for this group meanwhile; read `committed` and decide",
+            result.details,
+        )
+    if isinstance(result, FlyqError):
+        return type(result)(f"{holding.tp}: {result.message}", result.details)
+    holding.committed = offset
+    holding.index = result.index
+    return None
+
+
+def _too_late(holding: Holding, why: str) -> CommitFailed:
+    return CommitFailed(
+        f"{holding.tp} cannot be committed: {why} Its records after the committed offset go to another member. Was a "
+        "record held for longer than max_poll_interval_ms, or the process stopped for longer than a session?"
+    )

@@ -1,0 +1,399 @@
+"""A consumer with a group: a member that shares a subscription's partitions with others, or one that reads partitions
+of its own choice and keeps its offsets in the group.
+
+Whoever asks for records says with that call that the ones before are done. Before each record is handed out the
+membership is asked whether its partition still is this consumer's (O3).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from concurrent.futures import Executor
+from types import TracebackType
+from typing import Any
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.consumer.consumer import Consumer
+from flyq.client.consumer.fetcher import Fetcher
+from flyq.client.consumer.groupless import Handler
+from flyq.client.consumer.partition_state import Reset
+from flyq.client.consumer.pending_records import Chunk, Gathered
+from flyq.client.group.assignment import Holding
+from flyq.client.group.commit_checks import beyond_what_was_read, checked_offset, refuse_lost, refuse_past_end
+from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.group.offsets import as_offset, fetch_committed
+from flyq.client.group.runner import Runner, RunSettings
+from flyq.client.group.session import GroupLife
+from flyq.client.records import ConsumerBatch, ConsumerRecord, OffsetAndMetadata, Offsets
+from flyq.client.retry import Retry
+from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.model.errors import ClientClosed, UsageError
+from flyq.model.ids import TopicPartition
+
+_LOOK_AGAIN = 0.05
+"""Seconds until a partition that may not be handed out now is looked at again, if nothing is heard of it before."""
+
+_Records = dict[TopicPartition, list[ConsumerRecord]]
+
+
+class GroupConsumer(Consumer):
+    """Made by `client.consumer(..., group_id=...)`."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: ConsumerSettings,
+        topics: Sequence[str],
+        partitions: Iterable[TopicPartition],
+        group: GroupSettings,
+        heartbeats: Heartbeats,
+        listener: Any = None,
+    ) -> None:
+        super().__init__(cluster, settings, topics, partitions)
+        self.group = group
+        self.stores_start_offsets = True
+        """Set to False before `start`, with `enable_auto_commit=False`, to read without changing a group's offsets."""
+        self._heartbeats = heartbeats
+        self._listener = listener
+        self._in_group: GroupLife | None = None
+        self._runner: Runner | None = None
+        self._closing: asyncio.Task[None] | None = None
+
+    # -- life ---------------------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> GroupConsumer:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None and self._in_group is not None and not self._closed:
+            self._in_group.finish()
+        await self.aclose()
+
+    async def start(self) -> None:
+        """Fix the group's starting point, then join the group or take the given partitions.
+
+        Partitions that another member must release first arrive later. If the coordinator is unavailable, joining
+        continues in the background.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            GroupFull: The group cannot take another member.
+            InvalidConfig: The assignor does not exist.
+        """
+        self._cluster.check_loop()
+        if self._fetcher is not None or self._closed:
+            raise UsageError("a consumer is started once")
+        self._fetcher = Fetcher(self._cluster, self.settings)
+        self._in_group = GroupLife(
+            self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
+        )
+        self._in_group.stores_start &= self.stores_start_offsets
+        try:
+            if self._topics:
+                await self._in_group.join(self._topics)
+            elif self._partitions:
+                await self._assign(self._partitions)
+        except BaseException:
+            await self.aclose()
+            raise
+
+    async def aclose(self) -> None:
+        """Commit what is done, give the partitions back, leave the group and stop, within `close_timeout_ms`. Records
+        in hand are not done: the end of an `async with` block that was left without an exception says that they are."""
+        self._cluster.check_loop()
+        if self._closing is None:
+            self._closing = self._loop.create_task(self._close(), name="flyq-close-consumer")
+        await asyncio.shield(self._closing)
+
+    async def _close(self) -> None:
+        deadline = self._loop.time() + self._cluster.settings.close_timeout_ms / 1000
+        if self._runner is not None:
+            await self._runner.stop(deadline)
+        life, fetcher = self._in_group, self._fetcher
+        self._closed = True
+        if life is not None:
+            life.holdings.due()  # where partitions began, while their positions are known
+        if fetcher is not None:
+            fetcher.stop()
+            fetcher.state.assign((), None)
+        self._chunk = None
+        if life is not None:
+            await life.close(deadline)
+
+    # -- assignment and positions -------------------------------------------------------------------------
+
+    async def subscribe(self, *topics: str) -> None:
+        """Share the partitions of these topics from now on, instead of those before. For members."""
+        self._open_fetcher()
+        await self._life.subscribe(topics)
+        self._topics = topics
+
+    async def assign(self, partitions: Iterable[TopicPartition]) -> None:
+        """Read these partitions, without sharing them, from where the group stands. Not for members."""
+        if self._life.membership is not None:
+            raise UsageError("a member's partitions are given by its group; a consumer without topics can assign")
+        await super().assign(partitions)
+
+    async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
+        partitions = list(partitions)
+        await self._life.refresh(topic for topic, _ in partitions)
+        wanted = await self._topic_ids(partitions)
+        self._life.finish()
+        await self._life.assign(wanted)
+        await self._resolved(wanted)
+
+    def seek(self, partition: TopicPartition, offset: int) -> None:
+        """Go on at `offset`; the group goes on there, too, with the next commit. Raises as `Consumer.seek`."""
+        super().seek(partition, offset)
+        self._moved(partition)
+
+    async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
+        """Seeking all partitions includes those of the first assignment that have not arrived yet."""
+        self._open_fetcher()
+        rebalance = self._life.rebalance
+        if not partitions and rebalance is not None and (expected := rebalance.expected()):
+            offsets = await self._offsets(dict.fromkeys(expected, reset.at))
+            offsets |= await self.end_offsets([tp for tp, offset in offsets.items() if offset < 0])
+            rebalance.seek_on_arrival(offsets)
+        if sought := tuple(partitions or self.assignment):
+            await super()._look_up(reset, sought)
+            self._moved(*sought)
+
+    def _moved(self, *partitions: TopicPartition) -> None:
+        holdings = self._life.holdings
+        for tp in partitions:
+            holding = holdings.by_tp.get(tp)
+            if holding is not None and holding.state is not None and holding.state.moved_to >= 0:
+                if self._runner is not None and holding.state.position > holding.state.moved_to:
+                    # `run` read on while other positions were looked up, and now discards those records.
+                    super().seek(tp, holding.state.moved_to)
+                holding.moved(holding.state.moved_to)
+                holdings.in_hand.pop(holding, None)
+
+    # -- offsets ------------------------------------------------------------------------------------------
+
+    async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
+        """Commit these offsets (of the next record to read), or everything that was handed out until now: this call
+        says that it is done. Raises `CommitFailed` when a partition is not this consumer's any more, `OffsetConflict`
+        (without membership) when somebody else has committed, `RequestTimedOut` when nobody knows; the other partitions
+        are committed all the same. Offsets that are given are looked at first: `UsageError`, and `OffsetOutOfRange`
+        when one is past its partition's end; nothing is committed then."""
+        self._cluster.check_loop()
+        life = self._life
+        wanted: dict[Holding, OffsetAndMetadata] = {}
+        lost: list[TopicPartition] = []
+        if offsets is None:
+            life.finish()
+            wanted = life.holdings.due()
+            lost = list(life.holdings.lost_in_hand)
+            life.holdings.lost_in_hand.clear()
+        else:
+            for tp, offset in offsets.items():
+                holding = life.holdings.by_tp.get(TopicPartition(*tp))
+                if holding is None:
+                    lost.append(TopicPartition(*tp))
+                else:
+                    wanted[holding] = checked_offset(offset)
+        before = {holding: holding.done for holding in wanted}
+        if offsets is not None and (beyond := beyond_what_was_read(wanted)):
+            refuse_past_end(beyond, await self.end_offsets(beyond))
+        outcome = await life.committer.commit(wanted) if wanted else {}
+        for holding, error in outcome.items():
+            if error is None and holding.done is before[holding]:  # else the user has gone on, or sought, meanwhile
+                holding.done = wanted[holding]
+        for error in filter(None, outcome.values()):
+            raise error
+        refuse_lost(lost)
+
+    async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:
+        """What the group has committed for these partitions (none = those of this consumer), whoever did it; None =
+        nothing. As it is after the call began. After `OffsetConflict`: the next commit replaces that."""
+        wanted = await self._topic_ids(partitions or self.assignment)
+        keys = {tp: (topic_id, tp.partition) for tp, topic_id in wanted.items()}
+        found = await fetch_committed(self._cluster, self.group.group_id, keys.values())
+        for tp, key in keys.items():
+            holding = self._life.holdings.by_tp.get(tp)
+            if holding is not None and key == holding.key and key in found:
+                holding.index = found[key].index  # without membership: the next commit replaces what was just read
+        return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
+
+    # -- records ------------------------------------------------------------------------------------------
+
+    async def run(
+        self,
+        handler: Handler,
+        *,
+        concurrency: int = 64,
+        ordering: str = "key",
+        retry: Retry | None = None,
+        dead_letter_topic: str | None = None,
+        shutdown_timeout_ms: int = 5_000,
+        handle_sigterm: bool = True,
+        executor: Executor | None = None,
+    ) -> None:
+        """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
+
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record does not start before the
+        earlier ones of its key (or partition) are finished, however the run ends.
+
+        Args:
+            handler: A coroutine function or a plain function. Without `executor`, a plain function blocks the event
+                loop and handles one record at a time.
+            concurrency: The maximum number of records in flight.
+            ordering: `"key"` or `"partition"`: which records are handled one at a time, in order.
+            retry: When to call a handler again after it raised. The default is `Retry()`.
+            dead_letter_topic: The topic that receives a record after its last attempt.
+            shutdown_timeout_ms: How long records in flight may take once the run is stopping.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
+            executor: A thread or process pool in which to call a plain function. The caller shuts it down.
+
+        Raises:
+            HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
+            UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            FlyqError: As `getmany`.
+        """
+        self._open_fetcher()
+        if self._runner is not None:
+            raise UsageError("this consumer runs already")
+        settings = RunSettings(
+            concurrency,
+            ordering,
+            retry or Retry(),
+            dead_letter_topic,
+            shutdown_timeout_ms / 1000,
+            handle_sigterm,
+            executor,
+        )
+        self._life.finish()
+        self._runner = Runner(self._cluster, self._life, self._poll, handler, settings)
+        try:
+            await self._runner.run()
+        finally:
+            self._runner = None
+            self._read_again()
+
+    def _read_again(self) -> None:
+        """What the handlers have not finished is not passed over by who asks for records next."""
+        if self._closed or self._fetcher is None:
+            return
+        for holding in self._life.holdings.by_tp.values():
+            state, done = holding.state, holding.done
+            if state is not None and done is not None and state.position > done.offset:
+                self._fetcher.state.move(state, done.offset)
+        self._fetcher.changed()
+
+    async def _poll(self, limit: int) -> dict[Holding, list[ConsumerRecord]]:
+        """For `run`: records that are nobody's yet."""
+        found = Gathered()
+        await self._gather(found, limit, None, only_first=True)
+        return self._still_mine(found.records)
+
+    def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
+        """Records as they come, for ever; each is done when the next one is asked for. Raises as `getmany`."""
+        return self._iterate()
+
+    async def _iterate(self) -> AsyncIterator[ConsumerRecord]:
+        while not self._closed:
+            self._begin_call()
+            try:
+                chunk = await self._next_chunk(None)
+            except ClientClosed:
+                return
+            holding = self._life.holdings.of(chunk.state) if chunk is not None else None
+            if chunk is None or holding is None:
+                continue
+            state, generation, first = chunk.state, chunk.generation, chunk.at
+            for at, record in enumerate(chunk.records[first:] if first else chunk.records, first + 1):
+                if not self._life.may_hand_out(holding):
+                    break
+                chunk.at = at
+                state.position = record.offset + 1
+                self._in_hand(holding, record.offset, record)
+                yield record
+                self._begin_call()
+                if state.generation != generation or chunk.at != at:
+                    break  # sought, paused, reset, taken away; or another call went on with the batch
+
+    def _in_hand(self, holding: Holding, first_offset: int, last: ConsumerRecord) -> None:
+        life = self._life
+        holding.hand_out(first_offset, last.offset + 1, last.leader_epoch)
+        life.holdings.in_hand[holding] = None
+        if life.membership is not None:
+            life.membership.is_busy()
+
+    def _begin_call(self) -> None:
+        if self._runner is not None:
+            raise UsageError("the records of this consumer go to the handler of its run()")
+        self._life.finish()
+        if self._life.conflict is not None:
+            self._life.check()
+
+    async def _gather(self, found: Gathered, limit: int, deadline: float | None, *, only_first: bool) -> None:
+        await super()._gather(found, limit, deadline, only_first=only_first)
+        if self._fetcher is not None:  # a deleted topic's offsets must not be committed for its successor
+            found.drop_stale(self._fetcher.state.partitions)
+
+    def _hand_out(self, found: _Records) -> _Records:
+        kept: _Records = {}
+        for holding, records in self._still_mine(found).items():
+            assert holding.tp is not None
+            self._in_hand(holding, records[0].offset, records[-1])
+            kept[holding.tp] = records
+        return kept
+
+    def _still_mine(self, found: _Records) -> dict[Holding, list[ConsumerRecord]]:
+        """What may be handed out at this moment (O3): a call may have waited since it took them. The others are read
+        again, should their partitions stay here."""
+        kept: dict[Holding, list[ConsumerRecord]] = {}
+        for tp, records in found.items():
+            holding = self._life.holdings.by_tp.get(tp)
+            if holding is None or holding.state is None:
+                continue
+            if self._life.may_hand_out(holding):
+                kept[holding] = records
+            elif not holding.gone and not holding.revoked and self._fetcher is not None:
+                self._fetcher.state.move(holding.state, records[0].offset)
+                self._fetcher.changed()
+        return kept
+
+    def _batch(self, found: _Records) -> ConsumerBatch:
+        offsets: Offsets = {
+            tp: OffsetAndMetadata(records[-1].offset + 1, "", records[-1].leader_epoch) for tp, records in found.items()
+        }
+        return ConsumerBatch([r for records in found.values() for r in records], offsets, self.commit)
+
+    async def _next_chunk(self, deadline: float | None) -> Chunk | None:
+        life = self._life
+        if life.rebalance is not None:
+            life.rebalance.listening.set()
+        membership = life.membership if self._runner is None else None
+        if membership is not None:
+            membership.is_waiting()
+        try:
+            while True:
+                chunk = await super()._next_chunk(deadline)
+                if chunk is None:
+                    return None
+                holding = life.holdings.of(chunk.state)
+                if holding is not None and life.may_hand_out(holding):
+                    return chunk
+                if deadline is not None and deadline <= self._loop.time():
+                    return None
+                await life.changed(_LOOK_AGAIN)
+        finally:
+            if membership is not None:
+                membership.is_busy()
+
+    def _check_turn(self) -> None:
+        if not self._found.count:  # else the next call tells it: what was gathered comes first
+            self._life.check()
+
+    @property
+    def _life(self) -> GroupLife:
+        if self._in_group is None:
+            raise UsageError("the consumer is not started; use it in `async with`, or await start()")
+        return self._in_group

@@ -1,0 +1,80 @@
+"""Records that a handler could not handle go to another topic, with what is known of them in headers."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.producer import Producer
+from flyq.client.records import ConsumerRecord, RecordMetadata
+from flyq.client.settings import ProducerSettings
+from flyq.model.errors import FlyqError, RecordTooLarge, UnknownTopic
+from flyq.model.limits import MAX_HEADERS_PER_RECORD
+
+_MOST_TEXT = 1_000
+
+
+class DeadLetters:
+    """`topic` None: there is no such topic, and the handler's error is raised."""
+
+    def __init__(self, cluster: Cluster, topic: str | None) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._producer: Producer | None = None
+
+    async def check(self) -> None:
+        """Raise if the brokers report that the topic is missing or may not be used."""
+        if self._topic is None:
+            return
+        try:
+            await self._cluster.refresh((self._topic,))
+        except FlyqError as failure:
+            if failure.retriable:
+                return  # a run outlasts an outage
+            raise
+        error = None if self._topic in self._cluster.cache.topics else self._cluster.cache.errors.get(self._topic)
+        if isinstance(error, UnknownTopic):
+            raise UnknownTopic(f"dead-letter topic {self._topic!r} does not exist; create it first", error.details)
+        if error is not None and not error.retriable:
+            raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
+
+    async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
+        """Written to all in-sync replicas when it returns. Raises `error` when there is no topic, or what hinders
+        writing; the record is not done then."""
+        if self._topic is None:
+            raise error
+        added = [
+            ("flyq-topic", record.topic.encode()),
+            ("flyq-partition", b"%d" % record.partition),
+            ("flyq-offset", b"%d" % record.offset),
+            ("flyq-timestamp", b"%d" % record.timestamp),
+            ("flyq-attempts", b"%d" % attempts),
+            ("flyq-error", f"{type(error).__name__}: {error}"[:_MOST_TEXT].encode("utf-8", "replace")),
+        ]
+        sent, count = await self._write(self._topic, record, added)
+        omitted = ", ".join(name for name, _ in added[count:])
+        self._cluster.events.emit(
+            "dead_letter",
+            f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and went to "
+            f"{sent.topic}-{sent.partition} offset {sent.offset}: {error!r}"
+            + (f"; headers that did not fit: {omitted}" if omitted else ""),
+            topic=record.topic, partition=record.partition, offset=record.offset, attempts=attempts,
+        )  # fmt: skip
+
+    async def _write(
+        self, topic: str, record: ConsumerRecord, added: list[tuple[str, bytes]]
+    ) -> tuple[RecordMetadata, int]:
+        """Write the whole record with as many of the added headers as fit, and return how many that is."""
+        if self._producer is None:
+            self._producer = Producer(self._cluster, ProducerSettings())
+        send = partial(self._producer.send_and_wait, topic, record.value, key=record.key)
+        for count in range(min(len(added), MAX_HEADERS_PER_RECORD - len(record.headers)), 0, -1):
+            with suppress(RecordTooLarge):
+                return await send(headers=[*record.headers, *added[:count]]), count
+        return await send(headers=record.headers), 0
+
+    async def aclose(self) -> None:
+        """Close the producer."""
+        if self._producer is not None:
+            await self._producer.aclose()

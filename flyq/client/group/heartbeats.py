@@ -1,0 +1,259 @@
+"""The thread that keeps a client's members in their groups, with a loop and connections of its own: whatever the user's
+code does to its loop, heartbeats go out and answers are heard.
+
+It finds each group's coordinator, follows it when it moves, and does what `GroupMember` says; it never runs user code.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.events import Notifier
+from flyq.client.group.member import Find, Send
+from flyq.client.group.membership import Membership
+from flyq.model.errors import (
+    BrokerUnreachable,
+    FlyqError,
+    NotAvailable,
+    NotCoordinator,
+    RequestTimedOut,
+    error_from_code,
+)
+from flyq.protocol import apis
+from flyq.protocol.codec import error_fields
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.protocol.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
+
+SILENCE_SECONDS = 1.5
+"""A coordinator that does not answer for so long may have moved: others are asked. Its answer still counts."""
+ANSWER_SECONDS = 10.0
+FIND_AGAIN_SECONDS = 0.3
+LOOK_SECONDS = 1.0
+"""Longest sleep: the boot clock goes on while the machine is suspended, the loop's clock does not."""
+CLOSE_SECONDS = 2.0
+
+
+class _Quiet(Notifier):
+    """The user's loop tells what matters to users."""
+
+    def emit(self, kind: str, message: str, *, quiet: bool = False, **facts: Any) -> None:
+        self.counts[kind] += 1
+
+
+class Heartbeats:
+    """Made once for a client, started by its first member. `make_cluster` is called in the thread's loop."""
+
+    def __init__(self, make_cluster: Callable[[Notifier], Cluster], clock: Callable[[], float]) -> None:
+        self.clock = clock
+        self._make_cluster = make_cluster
+        self._thread: threading.Thread | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._cluster: Cluster | None = None
+        self._drivers: set[_Driver] = set()
+        self._stop: asyncio.Event | None = None
+        self._started = threading.Event()
+
+    def add(self, membership: Membership) -> None:
+        """Keep it in its group until it has left. From any thread."""
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._run, name="flyq-heartbeats", daemon=True)
+            self._thread.start()
+            self._started.wait()
+        self._call(self._begin, membership)
+
+    def drop(self, membership: Membership) -> None:
+        """Send nothing more for it, whether it has left or not."""
+        self._call(self._end, membership)
+
+    def _call(self, function: Callable[..., None], *args: Any) -> None:
+        try:
+            if self._loop is not None:
+                self._loop.call_soon_threadsafe(function, *args)
+        except RuntimeError:
+            return  # the thread has ended
+
+    async def aclose(self) -> None:
+        """End the thread, within `CLOSE_SECONDS` or a little more."""
+        if self._thread is None:
+            return
+        self._call(self._set_stop)
+        await asyncio.to_thread(self._thread.join, CLOSE_SECONDS + 1)
+
+    def _set_stop(self) -> None:
+        assert self._stop is not None
+        self._stop.set()
+
+    # -- in the thread ---------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        try:
+            with asyncio.Runner() as runner:
+                runner.run(self._main())
+        finally:
+            self._started.set()  # also when it could not begin: nobody shall wait for it
+
+    async def _main(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._stop = asyncio.Event()
+        self._cluster = cluster = self._make_cluster(_Quiet())
+        self._started.set()
+        try:
+            await self._stop.wait()
+        finally:
+            for driver in list(self._drivers):
+                driver.end()
+            await cluster.aclose()
+
+    def _begin(self, membership: Membership) -> None:
+        assert self._cluster is not None and self._loop is not None
+        driver = _Driver(self._cluster, membership, self.clock)
+        self._drivers.add(driver)
+        membership.kick = lambda: self._call(driver.wake)
+        driver.begin(lambda: self._drivers.discard(driver))
+
+    def _end(self, membership: Membership) -> None:
+        for driver in [d for d in self._drivers if d.membership is membership]:
+            driver.end()
+
+
+class _Driver:
+    """One member."""
+
+    def __init__(self, cluster: Cluster, membership: Membership, clock: Callable[[], float]) -> None:
+        self.membership = membership
+        self._cluster = cluster
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self._woken = asyncio.Event()
+        self._coordinator: int | None = None
+        self._finding: asyncio.Task[None] | None = None
+        self._found_at = float("-inf")
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def begin(self, ended: Callable[[], None]) -> None:
+        """Until it has left, or `end` is called."""
+        self._spawn(self._drive()).add_done_callback(lambda _: ended())
+
+    def wake(self) -> None:
+        """Something has changed."""
+        self._woken.set()
+
+    def end(self) -> None:
+        """No more."""
+        for task in self._tasks:
+            task.cancel()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            self._loop.call_exception_handler(
+                {"message": "the heartbeats of a group member failed", "exception": task.exception(), "task": task}
+            )
+
+    async def _drive(self) -> None:
+        while not self.membership.has_left:
+            self._woken.clear()
+            requests, due = self.membership.step()
+            self._carry_out(requests)
+            try:
+                async with asyncio.timeout(min(max(due - self._clock(), 0.0), LOOK_SECONDS)):
+                    await self._woken.wait()
+            except TimeoutError:
+                continue
+        self.end()
+
+    def _carry_out(self, requests: list[Send | Find]) -> None:
+        for request in requests:
+            if isinstance(request, Send):
+                self._spawn(self._send(request.request))
+            else:
+                self._find_soon()
+
+    # -- heartbeats ------------------------------------------------------------------------------------------
+
+    async def _send(self, request: GroupHeartbeatRequest) -> None:
+        """One heartbeat. When it stays without an answer the coordinator is looked for, and the answer still counts."""
+        asked = self._loop.create_task(self._ask(request))
+        try:
+            done, _ = await asyncio.wait([asked], timeout=SILENCE_SECONDS)
+            if not done:
+                late = RequestTimedOut(f"the group's coordinator has not answered for {SILENCE_SECONDS:g} s")
+                self._carry_out(self.membership.failed(request, late))
+                self.wake()
+            await self._settle(request, asked)
+        finally:
+            asked.cancel()
+        self.wake()
+
+    async def _settle(self, request: GroupHeartbeatRequest, asked: asyncio.Task[GroupHeartbeatResponse]) -> None:
+        try:
+            response = await asked
+        except FlyqError as error:
+            if isinstance(error, RequestTimedOut):
+                return  # told before
+            if error.retriable:
+                self._coordinator = None
+                self._carry_out(self.membership.failed(request, error))
+                return
+            response = GroupHeartbeatResponse(
+                seq=request.seq, leader_epoch=self.membership.leader_epoch, **error_fields(error)
+            )
+        if response.error == NotCoordinator.code:
+            self._coordinator = None
+        self._carry_out(self.membership.answered(request, response))
+
+    async def _ask(self, request: GroupHeartbeatRequest) -> GroupHeartbeatResponse:
+        if self._coordinator is None:
+            self._find_soon()
+            assert self._finding is not None
+            await asyncio.shield(self._finding)
+        broker = self._coordinator
+        if broker is None:
+            raise NotAvailable("the group's coordinator is not known")
+        connection = await self._cluster.connection(broker)
+        answer, _ = await self._cluster.request(
+            connection, apis.GROUP_HEARTBEAT, request, GroupHeartbeatResponse, timeout=ANSWER_SECONDS
+        )
+        return answer
+
+    # -- the coordinator -------------------------------------------------------------------------------------
+
+    def _find_soon(self) -> None:
+        if self._finding is None or self._finding.done():
+            self._finding = self._spawn(self._find())
+
+    async def _find(self) -> None:
+        """Ask until somebody tells, not more often than every `FIND_AGAIN_SECONDS`."""
+        while not self.membership.has_left:
+            wait = self._found_at + FIND_AGAIN_SECONDS - self._loop.time()
+            if wait > 0:
+                await asyncio.sleep(wait)
+            self._found_at = self._loop.time()
+            try:
+                found = await self._cluster.ask_any(
+                    apis.FIND_COORDINATOR, FindCoordinatorRequest(self.membership.group), FindCoordinatorResponse
+                )
+                if found.error:
+                    raise error_from_code(found.error, found.message, found.details)
+                if found.coordinator not in self._cluster.cache.brokers:
+                    await self._cluster.refresh(())
+                if found.coordinator not in self._cluster.cache.brokers:
+                    raise BrokerUnreachable(f"the metadata does not tell the address of broker {found.coordinator}")
+            except FlyqError as error:
+                self.membership.troubled(error)
+                continue
+            if found.leader_epoch >= self.membership.leader_epoch:  # older: of a broker that is behind
+                self._coordinator = found.coordinator
+                self.membership.coordinator_is(found.leader_epoch)
+                self.wake()
+                return

@@ -1,0 +1,361 @@
+"""A member of a consumer group (O2-O4), the client's half: time, answers and what the application has done in; requests
+and events out. No sockets, no clock; randomness is given.
+
+Its session counts from when it SENT the newest heartbeat that was answered well, so it is over here before the
+coordinator gives anything to others. Within a member epoch what it owns only shrinks; more comes with a higher epoch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from enum import Enum
+from typing import NamedTuple, TypeAlias
+
+from flyq.model.errors import (
+    FencedMember,
+    FlyqError,
+    GroupFull,
+    InvalidConfig,
+    InvalidName,
+    InvalidRequest,
+    NotAuthorized,
+    NotCoordinator,
+    UnknownMember,
+    error_from_code,
+)
+from flyq.protocol.messages.group import (
+    ASSIGNED,
+    AWAITING_RELEASE,
+    JOIN,
+    LEAVE,
+    LEAVE_STATIC,
+    GroupHeartbeatRequest,
+    GroupHeartbeatResponse,
+)
+
+RETRY_SECONDS = 1.0
+"""A heartbeat without an answer is repeated after that."""
+BACKOFF_SECONDS = 0.3
+"""After a refusal that may pass."""
+MOST_OPEN = 16
+"""Heartbeats without an answer whose sending is remembered."""
+_PENDING_HEARTBEAT_MS = 300
+
+PartitionKey: TypeAlias = tuple[int, int]
+
+
+class State(Enum):
+    """Of a member."""
+
+    JOINING = "joining"
+    MEMBER = "member"
+    LEAVING = "leaving"
+    IDLE = "idle"
+    """Not in the group, because nobody polls (max_poll); `polled` joins again."""
+    LEFT = "left"
+
+
+class Send(NamedTuple):
+    """To the coordinator; the answer goes to `answered` with the same request."""
+
+    request: GroupHeartbeatRequest
+
+
+class Find(NamedTuple):
+    """Ask who the coordinator is, and tell `coordinator_is`."""
+
+
+class Adopted(NamedTuple):
+    """These are the member's from now on. Read their committed offsets (behind a barrier, O2) before anything else."""
+
+    partitions: tuple[PartitionKey, ...]
+    epoch: int
+
+
+class Revoked(NamedTuple):
+    """Finish what is under way there, commit, then call `released`. They are the member's until then."""
+
+    partitions: tuple[PartitionKey, ...]
+
+
+class Lost(NamedTuple):
+    """These are somebody else's already: drop everything, commit nothing."""
+
+    partitions: tuple[PartitionKey, ...]
+    reason: str
+
+
+class Refused(NamedTuple):
+    """The group does not take this member, and may never; it goes on asking, slowly."""
+
+    error: FlyqError
+
+
+Output: TypeAlias = Send | Find | Adopted | Revoked | Lost | Refused
+
+_FOR_GOOD = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized)
+
+
+class GroupMember:
+    """See the module. `take` gives what is to be done since the last call. Times are seconds of the boot clock;
+    `new_id` makes a random member id, a new one for every join."""
+
+    def __init__(
+        self,
+        group: bytes,
+        topics: Collection[str],
+        now: float,
+        new_id: Callable[[], bytes],
+        *,
+        instance: bytes | None = None,
+        assignor: str = "",
+        rebalance_timeout_ms: int = 300_000,
+    ) -> None:
+        self.group = group
+        self.topics = sorted(set(topics))
+        self.state = State.JOINING
+        self.member_id = new_id()
+        self.epoch = JOIN
+        self.leader_epoch = 0
+        self.owned: set[PartitionKey] = set()
+        self.releasing: set[PartitionKey] = set()
+        self.progress: tuple[frozenset[str], int] | None = None
+        """The subscription of the last accepted heartbeat, and the progress of its assignment."""
+        self._new_id = new_id
+        self._instance = instance
+        self._assignor = assignor
+        self._rebalance_timeout_ms = rebalance_timeout_ms
+        self._seq = 0
+        self._accepted = 0
+        self._commit_seq = 0
+        self._sent: dict[int, float] = {}
+        self._session_until = float("-inf")
+        self._next = now
+        self._interval = RETRY_SECONDS
+        self._polled_at = now
+        self._leave_epoch = LEAVE
+        self._out: list[Output] = []
+
+    def take(self) -> list[Output]:
+        """What is to be done."""
+        out, self._out = self._out, []
+        return out
+
+    # -- for the application --------------------------------------------------------------------------------
+
+    def may_hand_out(self, partition: PartitionKey, now: float) -> bool:
+        """May a record of it be given to the application now? Ask before each one (O3)."""
+        free = partition in self.owned and partition not in self.releasing
+        return free and self.state is State.MEMBER and self.holds_session(now)
+
+    def holds_session(self, now: float) -> bool:
+        """Is what it owns still its own?"""
+        return self.state in (State.MEMBER, State.LEAVING) and now < self._session_until
+
+    @property
+    def session_until(self) -> float:
+        """When what it owns stops to be its own, unless a heartbeat is answered before."""
+        return self._session_until if self.state in (State.MEMBER, State.LEAVING) else float("-inf")
+
+    def polled(self, now: float) -> None:
+        """The application asks for records, or says that it is alive."""
+        self._polled_at = now
+        if self.state is State.IDLE:
+            self._join_anew(now)
+
+    def commit_stamp(self) -> tuple[bytes, int, int]:
+        """(member, epoch, seq) of a new commit; a retry keeps them (O1)."""
+        self._commit_seq += 1
+        return self.member_id, self.epoch, self._commit_seq
+
+    def released(self, partitions: Iterable[PartitionKey], now: float) -> None:
+        """Nothing of these is under way any more, and what was done is committed, or never will be."""
+        gone = self.owned & set(partitions)
+        if gone:
+            self.owned -= gone
+            self.releasing -= gone
+            self._beat_soon(now)
+
+    def subscribe(self, topics: Collection[str], now: float) -> None:
+        """Other topics."""
+        self.topics = sorted(set(topics))
+        self.progress = None
+        self._beat_soon(now)
+
+    def leave(self, now: float, *, static: bool = False) -> None:
+        """Go: nothing of what is owned may be under way any more, and nothing is handed out from here on. `static`: the
+        same instance comes back and wants it again."""
+        if self.state in (State.LEFT, State.LEAVING):
+            return
+        if self.state is State.IDLE:
+            self.state = State.LEFT
+            return
+        self._leave_epoch = LEAVE_STATIC if static and self._instance is not None else LEAVE
+        self.state = State.LEAVING
+        self._beat_soon(now)
+
+    # -- time -----------------------------------------------------------------------------------------------
+
+    def tick(self, now: float) -> None:
+        """Call it when `next_due` has come, and after everything else."""
+        if self.state is State.MEMBER and now >= self._session_until:
+            self._lose("no heartbeat was answered for a session", now)
+        if (
+            self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000
+        ):  # max_poll: others shall have what nobody works on here
+            self._drop("nobody asked for records for max_poll_interval")
+            self._leave_epoch = LEAVE
+            self._send(LEAVE, now)
+            self.state = State.IDLE
+        if self.state not in (State.IDLE, State.LEFT) and now >= self._next:
+            self._send(self._asked_epoch(), now)
+
+    @property
+    def next_due(self) -> float:
+        """When `tick` has something to do."""
+        if self.state in (State.IDLE, State.LEFT):
+            return float("inf")
+        if self.state is State.MEMBER:
+            return min(self._next, self._session_until, self._polled_at + self._rebalance_timeout_ms / 1000)
+        return self._next
+
+    def _asked_epoch(self) -> int:
+        return self._leave_epoch if self.state is State.LEAVING else self.epoch
+
+    def _beat_soon(self, now: float) -> None:
+        self._next = min(self._next, now)
+
+    def _send(self, epoch: int, now: float) -> None:
+        self._seq += 1
+        self._sent[self._seq] = now
+        if len(self._sent) > MOST_OPEN:
+            del self._sent[next(iter(self._sent))]
+        self._next = now + min(self._interval, RETRY_SECONDS)
+        self._out.append(
+            Send(
+                GroupHeartbeatRequest(
+                    self.group,
+                    self.member_id,
+                    epoch,
+                    self._seq,
+                    self.leader_epoch,
+                    sorted(self.owned),
+                    list(self.topics),
+                    self._rebalance_timeout_ms,
+                    self._instance,
+                    self._assignor,
+                )
+            )
+        )
+
+    # -- answers --------------------------------------------------------------------------------------------
+
+    def answered(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, now: float) -> None:
+        """The answer to `request`. What an older coordinator, epoch or heartbeat says counts no more (O4)."""
+        sent = self._sent.pop(request.seq, None)
+        if request.member != self.member_id or sent is None or self.state in (State.LEFT, State.IDLE):
+            return
+        if request.seq < self._accepted or response.leader_epoch < self.leader_epoch:
+            return
+        self.leader_epoch = response.leader_epoch
+        if response.error:
+            self._failed(request, error_from_code(response.error, response.message, response.details), now)
+            return
+        if request.epoch < 0:
+            self._left()
+            return
+        if response.epoch < self.epoch:
+            return
+        self._accepted = request.seq
+        self._well(response, sent, now)
+        if self.state is State.MEMBER:
+            self.progress = (frozenset(request.topics or ()), response.progress or _guess_progress(response))
+
+    def no_answer(self, request: GroupHeartbeatRequest, now: float) -> None:
+        """It was not sent, or its connection broke: the coordinator may be another one."""
+        if request.member == self.member_id and self.state not in (State.LEFT, State.IDLE):
+            self._next = min(self._next, now + BACKOFF_SECONDS)
+            self._out.append(Find())
+
+    def coordinator_is(self, leader_epoch: int, now: float) -> None:
+        """It was found."""
+        self.leader_epoch = max(self.leader_epoch, leader_epoch)
+        self._beat_soon(now)
+
+    def _well(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
+        """One more session, from when the heartbeat was sent."""
+        self._session_until = max(self._session_until, sent + response.session_ms / 1000)
+        self._interval = max(0.01, response.heartbeat_ms / 1000)
+        if self.state is State.LEAVING:
+            return
+        if now >= self._session_until:
+            self._lose("its answer came after the session's end", now)
+            return
+        self.state = State.MEMBER
+        self._next = sent + self._interval
+        told = set(response.assigned)
+        news: set[PartitionKey] = set()
+        if response.epoch > self.epoch:
+            self.epoch = response.epoch
+            news = told - self.owned
+            self.owned |= news
+            self._beat_soon(now)  # what it owns in this epoch is waited for
+            if news:
+                self._out.append(Adopted(tuple(sorted(news)), self.epoch))
+        unwanted = self.owned - told - self.releasing
+        if unwanted:
+            self.releasing |= unwanted
+            self._out.append(Revoked(tuple(sorted(unwanted))))
+
+    def _failed(self, request: GroupHeartbeatRequest, error: FlyqError, now: float) -> None:
+        if self.state is State.LEAVING and isinstance(error, UnknownMember | FencedMember | NotAuthorized):
+            self._left()
+            return
+        if isinstance(error, FencedMember) or (isinstance(error, NotAuthorized) and self.state is State.MEMBER):
+            self._drop(error.message)
+            self._send(LEAVE, now)  # others need not wait for the rest of its session
+            self._join_anew(now)
+        elif isinstance(error, UnknownMember) and request.epoch != JOIN:
+            self._lose(error.message, now)
+        if isinstance(error, UnknownMember | FencedMember):
+            return
+        if isinstance(error, NotCoordinator):
+            self._out.append(Find())
+        if isinstance(error, _FOR_GOOD):
+            self._out.append(Refused(error))
+            self._next = now + 10 * RETRY_SECONDS
+            return
+        self._next = now + BACKOFF_SECONDS
+
+    def _left(self) -> None:
+        self._drop("the member has left")
+        self.state = State.LEFT
+
+    def _lose(self, reason: str, now: float) -> None:
+        """Everything is somebody else's; join under a new id."""
+        self._drop(reason)
+        self._join_anew(now)
+
+    def _drop(self, reason: str) -> None:
+        lost = tuple(sorted(self.owned))
+        self.owned.clear()
+        self.releasing.clear()
+        self._session_until = float("-inf")
+        if lost:
+            self._out.append(Lost(lost, reason))
+
+    def _join_anew(self, now: float) -> None:
+        self.state = State.JOINING
+        self.member_id = self._new_id()
+        self.epoch = JOIN
+        self._sent.clear()
+        self._commit_seq = 0
+        self._interval = RETRY_SECONDS
+        self._next = now
+
+
+def _guess_progress(response: GroupHeartbeatResponse) -> int:
+    """Older brokers report no progress, but they shorten the heartbeat interval while a change is pending."""
+    if response.heartbeat_ms == _PENDING_HEARTBEAT_MS:
+        return AWAITING_RELEASE
+    return ASSIGNED if response.assigned or response.heartbeat_ms > _PENDING_HEARTBEAT_MS else AWAITING_RELEASE

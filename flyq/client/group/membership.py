@@ -1,0 +1,279 @@
+"""A member of a group between two threads: one sends its heartbeats, the other runs the user's code (O3).
+
+All decisions are `GroupMember`'s; here it is kept under a lock, which is never held for longer than one of its steps.
+What is asked before every record takes no lock: it looks at a `View`, which is replaced as a whole.
+
+A partition that is lost and given back is not the same holding: each adoption has a serial number, and whoever asks to
+hand out or commit names the one that he means. So what was read under an earlier adoption is never taken for the
+present one, however long the user's loop was blocked meanwhile.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
+from typing import NamedTuple, TypeAlias
+
+from flyq.client.group.member import Adopted, Find, GroupMember, Lost, PartitionKey, Refused, Revoked, Send, State
+from flyq.model.errors import FlyqError, NotAuthorized
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+
+Serials: TypeAlias = Mapping[PartitionKey, int]
+"""Partitions, and under which adoption."""
+
+
+class Given(NamedTuple):
+    """These are the consumer's from now on; read their committed offsets first (O2)."""
+
+    partitions: Serials
+
+
+class Asked(NamedTuple):
+    """These are asked back: finish, commit, then call `released`."""
+
+    partitions: Serials
+
+
+class Taken(NamedTuple):
+    """These are somebody else's already."""
+
+    partitions: Serials
+    reason: str
+
+
+class Joined(NamedTuple):
+    """It is a member now."""
+
+    member: bytes
+
+
+class Trouble(NamedTuple):
+    """The group does not answer, or does not take the member; it goes on trying. `for_good`: trying cannot help."""
+
+    error: FlyqError
+    for_good: bool = False
+
+
+class Left(NamedTuple):
+    """It is out of the group."""
+
+
+class Progress(NamedTuple):
+    """The coordinator's `progress` in assigning the partitions of these topics."""
+
+    topics: frozenset[str]
+    progress: int
+
+
+Event: TypeAlias = Progress | Given | Asked | Taken | Joined | Trouble | Left
+
+
+class Stamp(NamedTuple):
+    """What a commit says of who makes it (O1); `held`: the partitions that it may name."""
+
+    member: bytes
+    epoch: int
+    seq: int
+    held: frozenset[PartitionKey]
+
+
+class View(NamedTuple):
+    """What may be handed out, and until when (seconds of the boot clock)."""
+
+    serials: Serials
+    until: float
+    state: State
+
+
+_NOTHING = View(MappingProxyType({}), float("-inf"), State.JOINING)
+
+
+class Membership:
+    """See the module. `tell` gets what has happened, in order, and must not block; `kick` wakes who calls `step`."""
+
+    def __init__(self, member: GroupMember, clock: Callable[[], float], tell: Callable[[list[Event]], None]) -> None:
+        self.group = member.group
+        self.view = _NOTHING
+        self.kick: Callable[[], None] = lambda: None
+        self._member = member
+        self._clock = clock
+        self._tell = tell
+        self._lock = threading.Lock()
+        self._serial = 0
+        self._serials: dict[PartitionKey, int] = {}
+        self._joined: bytes | None = None
+        self._left = False
+        self._progress: tuple[frozenset[str], int] | None = None
+        self._trouble: type[FlyqError] | None = None
+        self._busy_since: float | None = clock()
+        self._idle_at = float("-inf")
+
+    # -- for the user's loop, without the lock ---------------------------------------------------------------
+
+    def may_hand_out(self, key: PartitionKey, serial: int) -> bool:
+        """O3: asked before each record."""
+        view = self.view
+        return view.serials.get(key) == serial and self._clock() < view.until
+
+    def may_finish(self, key: PartitionKey, serial: int) -> bool:
+        """Is it still this consumer's, though perhaps asked back?"""
+        return self._serials.get(key) == serial and self._clock() < self.view.until
+
+    def is_busy(self, since: float | None = None) -> None:
+        """The user works on records since then (None = now): after max_poll_interval of that the member goes."""
+        self._busy_since = self._clock() if since is None else since
+        if self.view.state is State.IDLE:
+            self.kick()
+
+    def is_waiting(self) -> None:
+        """The user waits for records: no interval runs."""
+        self._busy_since = None
+        if self.view.state is State.IDLE:
+            self.kick()
+
+    # -- for the user's loop ---------------------------------------------------------------------------------
+
+    def stamp(self, wanted: Serials) -> Stamp:
+        """Of a new commit of these. A retry keeps it."""
+        with self._lock:
+            held = frozenset(key for key, serial in wanted.items() if self._serials.get(key) == serial)
+            if not held:
+                return Stamp(self._member.member_id, 0, 0, held)
+            return Stamp(*self._member.commit_stamp(), held)
+
+    def released(self, partitions: Serials) -> None:
+        """Nothing of these is under way any more."""
+        with self._lock:
+            gone = [key for key, serial in partitions.items() if self._serials.get(key) == serial]
+            for key in gone:
+                del self._serials[key]
+            self._member.released(gone, self._clock())
+            self._publish()
+        self.kick()
+
+    def subscribe(self, topics: Iterable[str]) -> None:
+        """Other topics."""
+        with self._lock:
+            self._progress = None
+            self._member.subscribe(list(topics), self._clock())
+        self.kick()
+
+    def leave(self, *, static: bool = False) -> None:
+        """Release everything and go; `Left` tells when it is done. `static`: the instance keeps its partitions."""
+        with self._lock:
+            now = self._clock()
+            if not static:
+                self._member.released(list(self._serials), now)
+            self._serials.clear()
+            self._member.leave(now, static=static)
+            self._publish()
+        self.kick()
+
+    # -- for the thread of heartbeats ------------------------------------------------------------------------
+
+    def step(self) -> tuple[list[Send | Find], float]:
+        """What is to be sent now, and when to call again if nothing else happens (boot clock)."""
+        with self._lock:
+            now = self._clock()
+            self._poll(now)
+            self._member.tick(now)
+            if self._member.state is State.IDLE and self.view.state is not State.IDLE:
+                self._idle_at = now
+            due = self._member.next_due
+            if self._member.state is State.IDLE:
+                due = float("inf")
+            return self._act(), due
+
+    def _poll(self, now: float) -> None:
+        """Hand on when the user was last seen. One that fell out because of it comes back with the next call."""
+        busy = self._busy_since
+        if self._member.state is not State.IDLE:
+            self._member.polled(now if busy is None else busy)
+        elif busy is None or busy > self._idle_at:
+            self._member.polled(now)
+
+    def answered(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> list[Send | Find]:
+        """A heartbeat's answer; what follows from it."""
+        with self._lock:
+            self._member.answered(request, response, self._clock())
+            if not response.error:
+                self._trouble = None
+            return self._act()
+
+    def failed(self, request: GroupHeartbeatRequest, error: FlyqError) -> list[Send | Find]:
+        """It has no answer, or not yet."""
+        with self._lock:
+            self._member.no_answer(request, self._clock())
+            return self._act(self._troubles(error))
+
+    def troubled(self, error: FlyqError) -> None:
+        """Nobody coordinates the group now, or no broker says who does. Without a right to the group none ever will."""
+        with self._lock:
+            for_good = isinstance(error, NotAuthorized)
+            self._act([Trouble(error, for_good=True)] if for_good else self._troubles(error))
+
+    def _troubles(self, error: FlyqError) -> list[Event]:
+        """Told once of each kind, until the group answers again."""
+        if self._trouble is type(error):
+            return []
+        self._trouble = type(error)
+        return [Trouble(error)]
+
+    def coordinator_is(self, leader_epoch: int) -> None:
+        """It was found."""
+        with self._lock:
+            self._member.coordinator_is(leader_epoch, self._clock())
+
+    @property
+    def leader_epoch(self) -> int:
+        """The newest coordinator's that is known."""
+        return self._member.leader_epoch
+
+    @property
+    def has_left(self) -> bool:
+        """Nothing more is to be sent."""
+        return self._member.state is State.LEFT
+
+    # -- with the lock ---------------------------------------------------------------------------------------
+
+    def _act(self, events: list[Event] | None = None) -> list[Send | Find]:
+        """Sort what the member wants: requests for the caller, news for the user's loop."""
+        news: list[Event] = [] if events is None else events
+        requests: list[Send | Find] = []
+        for out in self._member.take():
+            if isinstance(out, Adopted):
+                given = {key: self._adopt(key) for key in out.partitions}
+                news.append(Given(given))
+            elif isinstance(out, Revoked):
+                news.append(Asked({key: self._serials[key] for key in out.partitions if key in self._serials}))
+            elif isinstance(out, Lost):
+                taken = {key: self._serials.pop(key) for key in out.partitions if key in self._serials}
+                news.append(Taken(taken, out.reason))
+            elif isinstance(out, Refused):
+                news.append(Trouble(out.error, for_good=True))
+            else:
+                requests.append(out)
+        if self._member.state is State.MEMBER and self._joined != self._member.member_id:
+            self._joined = self._member.member_id
+            news.insert(0, Joined(self._joined))
+        if self._member.progress is not None and self._member.progress != self._progress:
+            self._progress = self._member.progress
+            news.append(Progress(*self._progress))
+        if self._member.state is State.LEFT and not self._left:
+            self._left = True
+            news.append(Left())
+        self._publish()
+        if news:
+            self._tell(news)
+        return requests
+
+    def _adopt(self, key: PartitionKey) -> int:
+        self._serial += 1
+        self._serials[key] = self._serial
+        return self._serial
+
+    def _publish(self) -> None:
+        member = self._member
+        usable = {key: serial for key, serial in self._serials.items() if key not in member.releasing}
+        self.view = View(MappingProxyType(usable), member.session_until, member.state)

@@ -1,0 +1,365 @@
+"""What a group's decisions do to a consumer: partitions given, asked back, and lost. In the user's loop.
+
+A given partition is read from where the group stands, which is asked for behind a barrier (O2). One that is asked back
+is released when the user has finished what he has of it, the listener has returned, and what is done is committed. What
+is lost is dropped at once: commits for it would be refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Coroutine, Iterable, Mapping
+from typing import Any
+
+from flyq.client import listener as listeners
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.consumer.fetcher import Fetcher
+from flyq.client.consumer.partition_state import POLICY, Reset
+from flyq.client.events import log
+from flyq.client.group import start_offsets
+from flyq.client.group.assignment import Holding, Holdings
+from flyq.client.group.committer import Committer
+from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Progress, Taken, Trouble
+from flyq.client.group.offsets import fetch_committed
+from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.protocol.messages.core import AT_EARLIEST
+from flyq.protocol.messages.group import ASSIGNED, ASSIGNING
+from flyq.protocol.messages.offset import CommittedPartition
+
+_FETCH_SECONDS = 10.0
+
+
+class Rebalance:
+    """See the module. `changed` is called after each step that the user's calls may be waiting for."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        fetcher: Fetcher,
+        settings: ConsumerSettings,
+        group: GroupSettings,
+        holdings: Holdings,
+        membership: Membership,
+        committer: Committer,
+        listener: Any,
+    ) -> None:
+        self.topics: dict[str, TopicView] = {}
+        """The subscribed topics, as they were when this consumer subscribed."""
+        self.stores_start = False
+        self.start_times: Mapping[PartitionKey, Reset] = {}
+        """The subscription time of partitions whose end could not be looked up then."""
+        self.listening = asyncio.Event()
+        """Set once the listener may be called."""
+        self.commits_itself = group.enable_auto_commit
+        self.refused: FlyqError | None = None
+        self.joined = False
+        self.left = asyncio.Event()
+        self._progress = ASSIGNING
+        self._troubled = False
+        self._seeks: dict[PartitionKey, int] = {}
+        self._unstored: set[Holding] = set()
+        self._cluster = cluster
+        self._fetcher = fetcher
+        self._policy = POLICY[settings.auto_offset_reset]
+        self._group = group
+        self._holdings = holdings
+        self._membership = membership
+        self._committer = committer
+        self._listener = listener
+        self._one_at_a_time = asyncio.Lock()
+        self._pulse = asyncio.Event()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    # -- first assignment ------------------------------------------------------------------------------------
+
+    def subscribed(self, topics: dict[str, TopicView]) -> None:
+        """Begin waiting for the first assignment of a subscription."""
+        self.topics = topics
+        self._progress = ASSIGNING
+
+    @property
+    def is_started(self) -> bool:
+        """Whether `start` can return: the free partitions are in place, or the coordinator is unavailable."""
+        return self._troubled or (self._progress != ASSIGNING and not self._unplaced() and not self._unstored)
+
+    def expected(self) -> dict[TopicPartition, PartitionKey]:
+        """Return the partitions that may still arrive as part of the first assignment."""
+        unplaced = self._unplaced()
+        if self._progress == ASSIGNED and not unplaced:
+            return {}
+        return {
+            tp: (view.topic_id, number)
+            for name, view in self.topics.items()
+            for number in range(len(view.partitions))
+            if (tp := TopicPartition(name, number)) not in self._holdings.by_tp
+            and (self._progress != ASSIGNED or (view.topic_id, number) in unplaced)
+        }
+
+    def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
+        """Start the `expected` partitions at these offsets."""
+        self._seeks = {key: offsets[tp] for tp, key in self.expected().items() if tp in offsets}
+
+    def _unplaced(self) -> set[PartitionKey]:
+        return {key for key, holding in self._holdings.by_key.items() if holding.tp is None}
+
+    def _progressed(self, event: Progress) -> None:
+        if self._progress == ASSIGNED or event.topics != self.topics.keys():
+            return
+        self._progress = event.progress
+        if event.progress == ASSIGNED:
+            self._seeks = {key: self._seeks[key] for key in self._unplaced() & self._seeks.keys()}
+
+    # -- news ------------------------------------------------------------------------------------------------
+
+    def heard(self, events: list[Event]) -> None:
+        """What the membership tells, in order."""
+        for event in events:
+            if isinstance(event, Given):
+                self._given(event)
+            elif isinstance(event, Asked):
+                self._asked(self._holdings.matching(event.partitions))
+            elif isinstance(event, Taken):
+                self._taken(self._holdings.matching(event.partitions), event.reason)
+            elif isinstance(event, Progress):
+                self._progressed(event)
+            elif isinstance(event, Joined):
+                self.joined, self.refused = True, None
+                self._emit("group_joined", f"joined as {event.member.hex()}", member=event.member.hex())
+            elif isinstance(event, Trouble):
+                self._troubled = True
+                if event.for_good:
+                    self.refused = event.error
+                self._emit("group_trouble", event.error.message, error=type(event.error).__name__)
+            elif isinstance(event, Left):
+                self.left.set()
+                self._emit("group_left", "left the group")
+        self.settle()
+
+    def settle(self) -> None:
+        """Something that others wait for may have come to pass."""
+        self._pulse.set()
+        self._pulse = asyncio.Event()
+        self._fetcher.changed()
+
+    async def changed(self, seconds: float | None) -> None:
+        """Wait for the next `settle`, or until the time is over."""
+        try:
+            async with asyncio.timeout(seconds):
+                await self._pulse.wait()
+        except TimeoutError:
+            return
+
+    def _emit(self, kind: str, message: str, **facts: Any) -> None:
+        group = self._group.group_id.decode(errors="backslashreplace")
+        self._cluster.events.emit(kind, f"group {group}: {message}", group=group, **facts)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """A task that ends with the consumer."""
+        task = self._cluster.spawn(work, "flyq-rebalance")
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.error("a rebalance failed", exc_info=error)
+
+    def stop(self) -> None:
+        """Do nothing more."""
+        for task in self._tasks:
+            task.cancel()
+
+    # -- given -----------------------------------------------------------------------------------------------
+
+    def _given(self, event: Given) -> None:
+        new = [Holding(key, serial) for key, serial in sorted(event.partitions.items())]
+        for holding in new:
+            self._holdings.add(holding)
+        self.spawn(self._begin(new))
+
+    async def _begin(self, new: list[Holding]) -> None:
+        """Learn where the group stands in them, and begin; asked until it is known, as long as they are held."""
+        tries, told = 0, False
+        while wanted := [h for h in new if not h.gone and not h.revoked and h.tp is None]:
+            tries += 1
+            try:
+                names = await self._names([h.key for h in wanted])
+                known = [h for h in wanted if h.key in names]
+                found = await fetch_committed(
+                    self._cluster, self._group.group_id, [h.key for h in known], timeout=_FETCH_SECONDS
+                )
+            except FlyqError as error:
+                if not told:
+                    self._emit("group_trouble", f"committed offsets cannot be read now: {error.message}",
+                               error=type(error).__name__)  # fmt: skip
+                told = True
+            else:
+                await self._place([h for h in known if not h.gone and not h.revoked], names, found)
+                if len(known) == len(wanted):
+                    return
+            await asyncio.sleep(self._cluster.backoff.delay(tries))
+
+    async def _names(self, keys: Collection[PartitionKey]) -> dict[PartitionKey, str]:
+        """The topics' names, of those partitions that the brokers know by now."""
+        names: dict[PartitionKey, str] = {}
+        for refresh in (False, True):
+            if refresh:
+                await self._cluster.refresh(self.topics)
+            views = {name: self._cluster.cache.topics.get(name) for name in self.topics}
+            by_id = {view.topic_id: (name, len(view.partitions)) for name, view in views.items() if view is not None}
+            for topic_id, number in keys:
+                name, count = by_id.get(topic_id, ("", 0))
+                if number < count:
+                    names[topic_id, number] = name
+            if len(names) == len(keys):
+                break
+        return names
+
+    async def _place(
+        self, new: list[Holding], names: dict[PartitionKey, str], found: dict[PartitionKey, CommittedPartition]
+    ) -> None:
+        for holding in new:
+            tp = TopicPartition(names[holding.key], holding.key[1])
+            self._read(holding, tp, found[holding.key])
+        if self.stores_start and (unstored := [h for h in new if found[h.key].offset < 0]):
+            self._unstored.update(unstored)
+            self.spawn(self._store_start(unstored))
+        self.settle()
+        if not new:
+            return
+        names_of = [h.tp for h in new if h.tp is not None]
+        shown = ", ".join(map(str, names_of))
+        self._emit("partitions_assigned", f"assigned {shown}", partitions=list(map(str, names_of)))
+        await self._tell("on_partitions_assigned", new)
+        for holding in new:
+            holding.ready = True
+        self.settle()
+
+    async def _store_start(self, waiting: list[Holding]) -> None:
+        """Store the start offsets that could not be stored when the consumer subscribed."""
+        while waiting:
+            offsets = {h: h.state.moved_to for h in waiting if h.state is not None and h.state.reset is None}
+            if not offsets:
+                await self._fetcher.wait(None)
+                continue
+            known = {h.key: offset for h, offset in offsets.items() if offset >= 0}
+            if not await start_offsets.store(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
+                await self.commit_due(offsets)  # older brokers refuse start offsets once a group has members
+            waiting = [holding for holding in waiting if holding not in offsets]
+            self._unstored -= offsets.keys()
+            self.settle()
+
+    def _read(self, holding: Holding, tp: TopicPartition, entry: CommittedPartition) -> None:
+        """Begin fetching. A partition newer than the subscription starts at its beginning, also on older brokers."""
+        state = self._fetcher.state
+        chosen = {other: s.topic_id for other, s in state.partitions.items() if other != tp}
+        state.assign(chosen.items(), None)  # a partition of the same name may be left of a topic that is gone
+        first = self.topics.get(tp.topic)
+        is_new = first is not None and (first.topic_id != holding.key[0] or tp.partition >= len(first.partitions))
+        chosen[tp] = holding.key[0]
+        state.assign(chosen.items(), Reset(AT_EARLIEST) if is_new else self._policy)
+        reading = state.partitions[tp]
+        self._holdings.place(holding, tp, reading)
+        start_offsets.set_position(state, holding, entry, self.start_times.get(holding.key))
+        if (offset := self._seeks.pop(holding.key, None)) is not None:
+            state.move(reading, offset)
+            holding.moved(offset)
+
+    # -- asked back, and lost --------------------------------------------------------------------------------
+
+    def _unread(self, gone: list[Holding]) -> None:
+        """Hand nothing more out of these."""
+        for holding in gone:
+            self._seeks.pop(holding.key, None)
+        states = {h.state for h in gone if h.state is not None}
+        left = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
+        self._fetcher.state.assign(left.items(), None)
+
+    def _asked(self, back: list[Holding]) -> None:
+        back = [holding for holding in back if not holding.revoked]
+        for holding in back:
+            holding.tracked()
+            holding.began()
+            holding.revoked = True
+        self._unread(back)
+        if back:
+            self.spawn(self._release(back))
+
+    async def _release(self, back: list[Holding]) -> None:
+        """Finish, let the listener finish, commit, give back; whatever fails on the way, they are given back."""
+        placed = [holding for holding in back if holding.tp is not None]
+        try:
+            while any(not h.gone and not h.is_settled for h in placed):
+                await self.changed(None)
+            left = [holding for holding in placed if not holding.gone]
+            if left:
+                await self._tell("on_partitions_revoked", left)
+            await self.commit_due(left)
+        finally:
+            still = [holding for holding in back if not holding.gone]
+            self._holdings.remove(still, lost=False)
+            self._membership.released({h.key: h.serial for h in still})
+        if placed:
+            shown = ", ".join(str(h.tp) for h in placed)
+            self._emit("partitions_revoked", f"gave back {shown}", partitions=[str(h.tp) for h in placed])
+        self.settle()
+
+    async def commit_due(self, some: Iterable[Holding] | None = None) -> None:
+        """Commit what is done (of these), if the consumer commits by itself. What is refused is told, not raised."""
+        if not self.commits_itself:
+            return
+        chosen = None if some is None else set(some)
+        due = {h: o for h, o in self._holdings.due().items() if chosen is None or h in chosen}
+        if due:
+            self.report(await self._committer.commit(due))
+
+    def report(self, outcome: dict[Holding, FlyqError | None]) -> None:
+        """Tell what could not be committed."""
+        for holding, error in outcome.items():
+            if error is not None:
+                where = {} if holding.tp is None else {"topic": holding.tp.topic, "partition": holding.tp.partition}
+                self._emit("commit_failed", error.message, error=type(error).__name__, **where)
+
+    def _taken(self, lost: list[Holding], reason: str) -> None:
+        placed = [holding for holding in lost if holding.tp is not None]
+        self._unread(lost)
+        self._holdings.remove(lost, lost=True)
+        if placed:
+            shown = ", ".join(str(h.tp) for h in placed)
+            self._emit("partitions_lost", f"lost {shown}: {reason}", partitions=[str(h.tp) for h in placed])
+            self.spawn(self._tell("on_partitions_lost", placed))
+
+    async def _tell(self, name: str, holdings: list[Holding]) -> None:
+        """Call the listener; its mistakes are logged."""
+        if self._listener is None:
+            return
+        async with self._one_at_a_time:
+            await self.listening.wait()
+            try:
+                await listeners.call(self._listener, name, [h.tp for h in holdings if h.tp is not None])
+            except Exception:
+                log.exception("the rebalance listener's %s failed", name)
+
+    # -- the end ---------------------------------------------------------------------------------------------
+
+    async def finish(self, deadline: float) -> None:
+        """Give everything back. At the deadline (the loop's time) the listener and the commit are given up."""
+        held = [holding for holding in self._holdings.by_key.values() if not holding.revoked]
+        placed = [holding for holding in held if holding.tp is not None]
+        for holding in held:
+            holding.revoked = True
+        try:
+            async with asyncio.timeout_at(deadline):
+                if placed and self.listening.is_set():
+                    await self._tell("on_partitions_revoked", placed)
+                await self.commit_due()
+        except TimeoutError:
+            self._emit("commit_failed", "the consumer closes, and its last commit is not confirmed",
+                       error="TimeoutError")  # fmt: skip
+        self.stop()
+        self._holdings.remove(list(self._holdings.by_key.values()), lost=False)

@@ -1,0 +1,360 @@
+"""The engine of `consumer.run`: records go through a handler side by side, in order where that is asked for, and are
+committed without gaps.
+
+One task asks for records while there is room for them (back-pressure), a task each handles them. A record that is not
+finished holds back the commits of its partition, not the others' work. The membership is told since when the oldest
+handler is at work, so one that hangs for longer than max_poll_interval loses its partitions, and slow ones lose
+nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import signal
+import threading
+from collections.abc import Awaitable, Callable, Hashable
+from concurrent.futures import Executor
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from flyq.client import user_code
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.consumer.groupless import Handler
+from flyq.client.events import log
+from flyq.client.group.assignment import Holding
+from flyq.client.group.commit_tracker import GapFree
+from flyq.client.group.dead_letters import DeadLetters
+from flyq.client.group.scheduler import Lanes
+from flyq.client.group.session import GroupLife
+from flyq.client.records import ConsumerRecord
+from flyq.client.retry import Retry
+from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
+
+_LOOK_AGAIN = 0.05
+_COMMIT_SECONDS = 3.0
+_PLAIN_HANDLER = (
+    "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
+    "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
+)
+
+
+class RunSettings(NamedTuple):
+    """See `GroupConsumer.run`."""
+
+    concurrency: int
+    ordering: str
+    retry: Retry
+    dead_letter_topic: str | None
+    shutdown_seconds: float
+    handle_sigterm: bool
+    executor: Executor | None = None
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class _Item:
+    holding: Holding
+    tracker: GapFree
+    record: ConsumerRecord
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether its partition was lost, or its position moved, after it was read."""
+        return self.holding.gone or self.tracker is not self.holding.tracker
+
+
+class Runner:
+    """See the module. `poll(limit)` gives records that are this consumer's."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        life: GroupLife,
+        poll: Callable[[int], Awaitable[dict[Holding, list[ConsumerRecord]]]],
+        handler: Handler,
+        settings: RunSettings,
+    ) -> None:
+        if settings.ordering not in ("key", "partition"):
+            raise UsageError(f"ordering is 'key' or 'partition', not {settings.ordering!r}")
+        if type(settings.concurrency) is not int or settings.concurrency < 1:
+            raise UsageError(f"concurrency is a number from 1 on, not {settings.concurrency!r}")
+        if not isinstance(settings.retry, Retry):
+            raise UsageError(f"retry is a Retry(...), not {settings.retry!r}")
+        if settings.shutdown_seconds < 0:
+            raise UsageError("shutdown_timeout_ms is at least 0")
+        if settings.executor is not None:
+            if not isinstance(settings.executor, Executor):
+                raise UsageError(f"executor must be a concurrent.futures.Executor, not {settings.executor!r}")
+            if inspect.iscoroutinefunction(handler):
+                raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
+            handler = partial(user_code.call_in, settings.executor, handler)
+        self._cluster = cluster
+        self._life = life
+        self._poll = poll
+        self._handler = handler
+        self._settings = settings
+        self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic)
+        self._lanes: Lanes[_Item] = Lanes(settings.concurrency)
+        self._most = max(1_000, 16 * settings.concurrency)
+        """Records that were read and are not committable: so many are read again after a crash, at most."""
+        self._loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._since: dict[_Item, float] = {}
+        self._room = asyncio.Event()
+        self._stopping = asyncio.Event()
+        self._ended = asyncio.Event()
+        self._error: BaseException | None = None
+        self._ending = False
+        self._abandoned: set[tuple[GapFree, Hashable]] = set()
+        """Lanes with a record that will not finish in this run: their later records must not start."""
+        self._warn_if_plain = settings.concurrency > 1
+        self._again: asyncio.TimerHandle | None = None
+
+    # -- life ------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Until it is stopped, cancelled, or has failed."""
+        self._life.commits_itself = True
+        if self._life.rebalance is not None:
+            self._life.rebalance.commits_itself = True
+        self._life.start_committing()
+        undo = self._on_sigterm() if self._settings.handle_sigterm else None
+        feeder = self._loop.create_task(self._feed(), name="flyq-run")
+        stopping = self._loop.create_task(self._stopping.wait())
+        try:
+            await asyncio.wait([feeder, stopping], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            stopping.cancel()
+            feeder.cancel()
+            end = self._loop.create_task(self._finish(feeder), name="flyq-run-end")
+            try:
+                await asyncio.shield(end)
+            except asyncio.CancelledError:
+                self._abort()  # handlers must not outlive the run: the next one may start the same keys
+                await asyncio.shield(end)
+                raise
+            finally:
+                if undo is not None:
+                    undo()
+        if self._error is not None:
+            raise self._error
+
+    async def stop(self, deadline: float) -> None:
+        """End it, and wait for that until the deadline (the loop's time)."""
+        self._stopping.set()
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._ended.wait()
+        except TimeoutError:
+            self._abort()  # the partitions are about to be released
+
+    def _abort(self) -> None:
+        """Cancel the handlers in flight and start no others."""
+        if self._ending:
+            return
+        self._ending = True
+        self._stopping.set()
+        if self._again is not None:
+            self._again.cancel()
+        for task in self._tasks:
+            self._loop.call_soon(task.cancel)  # a task cancelled before its first step would skip its cleanup
+
+    def _on_sigterm(self) -> Callable[[], None] | None:
+        """SIGTERM ends the run, unless the application has a handler of its own. Gives what undoes it."""
+        if threading.current_thread() is not threading.main_thread():
+            return None
+        if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+            return None
+        self._loop.add_signal_handler(signal.SIGTERM, self._stopping.set)
+        return lambda: (self._loop.remove_signal_handler(signal.SIGTERM), None)[1]
+
+    async def _finish(self, feeder: asyncio.Task[None]) -> None:
+        """Let what is under way finish, in bounded time, and commit."""
+        await asyncio.wait([feeder])
+        error = None if feeder.cancelled() else feeder.exception()
+        if error is not None and not isinstance(error, ClientClosed):
+            self._error = self._error or error
+        self._stopping.set()
+        self._begin()
+        deadline = self._loop.time() + self._settings.shutdown_seconds
+        while self._tasks and (left := deadline - self._loop.time()) > 0:
+            await asyncio.wait(self._tasks, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        self._abort()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+        try:
+            async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
+                await self._life.commit_due()
+        except (TimeoutError, ClientClosed):
+            pass  # the consumer's close tries again, and tells
+        await self._dead_letters.aclose()
+        for holding in self._life.holdings.by_key.values():
+            holding.tracked()
+            holding.tracker = None
+        if self._life.rebalance is not None:
+            self._life.rebalance.settle()
+        self._tell_membership()
+        self._ended.set()
+
+    # -- records ---------------------------------------------------------------------------------------------
+
+    async def _feed(self) -> None:
+        """Read while there is room."""
+        await self._dead_letters.check()
+        while True:
+            left = self._most - self._outstanding()
+            if left <= 0:
+                self._room.clear()
+                await self._room.wait()
+                continue
+            self._tell_membership()
+            for holding, records in (await self._poll(left)).items():
+                self._take(holding, records)
+            self._begin()
+
+    def _outstanding(self) -> int:
+        trackers = [h.tracker for h in self._life.holdings.by_key.values() if h.tracker is not None]
+        return max(self._lanes.waiting + self._lanes.at_work, sum(map(len, trackers)))
+
+    def _take(self, holding: Holding, records: list[ConsumerRecord]) -> None:
+        holding.goes_on()
+        tracker = holding.tracker
+        if tracker is None or tracker.last >= records[0].offset:  # the user has sought back
+            holding.begins_at(records[0].offset)
+            tracker = holding.tracker = GapFree()
+            holding.top = -1
+        for record in records:
+            tracker.added(record.offset)
+            self._lanes.add(self._lane(record), _Item(holding, tracker, record))
+
+    def _lane(self, record: ConsumerRecord) -> Hashable:
+        place = (record.topic, record.partition)
+        if self._settings.ordering == "partition":
+            return place
+        return (*place, record.key) if record.key is not None else (*place, record.offset, "no key")
+
+    def _begin(self) -> None:
+        """Begin what may begin. What is not this consumer's any more is dropped before its handler sees it (O3)."""
+        if self._ending:
+            return
+        held: list[tuple[Hashable, _Item]] = []
+        while (found := self._lanes.take()) is not None:
+            lane, item = found
+            holding = item.holding
+            ends = self._stopping.is_set() or holding.revoked
+            fills_gap = ends and item.record.offset < holding.top  # what comes behind it is done, or is being done
+            if item.is_stale or (ends and (not fills_gap or (item.tracker, lane) in self._abandoned)):
+                self._lanes.done(lane)
+                self._room.set()
+            elif not (self._life.may_finish(holding) if fills_gap else self._life.may_hand_out(holding)):
+                held.append(found)
+            else:
+                holding.at_work += 1
+                holding.top = max(holding.top, item.record.offset)
+                task = self._loop.create_task(self._handle(lane, item))
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
+        for lane, item in held:
+            self._lanes.back(lane, item)
+        if held and self._again is None:
+            self._again = self._loop.call_later(_LOOK_AGAIN, self._begin_held)
+
+    def _begin_held(self) -> None:
+        self._again = None
+        self._begin()
+
+    async def _handle(self, lane: Hashable, item: _Item) -> None:
+        done = False
+        try:
+            await self._attempts(item)
+            done = True
+        except Exception as error:
+            self._fail(item, error)
+        except BaseException as error:
+            if not self._ending:  # nobody else would say that this record is not done
+                self._fail(item, error)
+            raise
+        finally:
+            self._since.pop(item, None)
+            item.holding.at_work -= 1
+            if done:
+                item.tracker.finished(item.record.offset, item.record.leader_epoch)
+            elif not item.is_stale:  # the run is stopping
+                self._abandoned.add((item.tracker, lane))
+            self._lanes.done(lane)
+            self._tell_membership()
+            self._room.set()
+            if item.holding.revoked and self._life.rebalance is not None:
+                self._life.rebalance.settle()
+            self._begin()
+
+    async def _attempts(self, item: _Item) -> None:
+        attempt = 0
+        while True:
+            while not (item.is_stale or self._life.may_finish(item.holding)):
+                await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
+            if item.is_stale or self._ending:
+                raise _Stopped
+            attempt += 1
+            self._since.pop(item, None)
+            self._since[item] = self._life.now()
+            self._tell_membership()
+            try:
+                if not await user_code.call(self._handler, item.record) and self._warn_if_plain:
+                    self._warn_if_plain = False
+                    log.warning(_PLAIN_HANDLER, self._settings.concurrency)
+                return
+            except user_code.ExecutorFailed:
+                raise  # not the record's fault, so it is no dead letter
+            except Exception as error:
+                if item.holding.gone or self._ending:
+                    raise _Stopped from error  # the partition's next owner gets the record
+                if not self._settings.retry.may_follow(attempt, error):
+                    await self._dead_letters.send(item.record, attempt, error)
+                    return
+                self._since.pop(item, None)
+                self._tell_membership()
+                pause = self._settings.retry.pause(attempt, self._cluster.random)
+                self._cluster.events.emit(
+                    "record_retried",
+                    f"{item.holding.tp} offset {item.record.offset}: attempt {attempt} failed: {error!r}",
+                    offset=item.record.offset, attempt=attempt, error=type(error).__name__,
+                    topic=item.record.topic, partition=item.record.partition,
+                )  # fmt: skip
+            await self._pause(pause)
+
+    async def _pause(self, seconds: float) -> None:
+        """Between two attempts; a run that ends does not wait for it."""
+        try:
+            async with asyncio.timeout(seconds):
+                await self._stopping.wait()
+        except TimeoutError:
+            return
+        raise _Stopped
+
+    def _fail(self, item: _Item, error: BaseException) -> None:
+        if isinstance(error, _Stopped):
+            return
+        if self._error is None:
+            self._error = HandlerFailed(
+                f"{item.holding.tp} offset {item.record.offset}: {error!r}; the record is not committed",
+                {"topic": item.record.topic, "partition": item.record.partition, "offset": item.record.offset},
+            )
+            self._error.__cause__ = error
+        self._stopping.set()
+
+    def _tell_membership(self) -> None:
+        """O3: since when the oldest handler is at work."""
+        membership = self._life.membership
+        if membership is None:
+            return
+        oldest = next(iter(self._since.values()), None)
+        if oldest is None:
+            membership.is_waiting()
+        else:
+            membership.is_busy(oldest)
+
+
+class _Stopped(Exception):
+    """The run ends before another attempt."""

@@ -1,0 +1,284 @@
+"""A consumer's part in its group, from the start to the end: membership or none, automatic commits, what may be handed
+out, and the way out."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.consumer.fetcher import Fetcher
+from flyq.client.consumer.partition_state import POLICY, Reset
+from flyq.client.group import start_offsets
+from flyq.client.group.assignment import Holding, Holdings
+from flyq.client.group.committer import Committer
+from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.group.member import GroupMember, PartitionKey
+from flyq.client.group.membership import Event, Membership, Stamp
+from flyq.client.group.offsets import fetch_committed
+from flyq.client.group.rebalance import Rebalance
+from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
+from flyq.model.ids import TopicPartition
+
+_ID_BYTES = 16
+_LISTENER_DELAY = 0.3
+"""Seconds from the end of `start` to the first listener call, unless records are requested earlier. Listeners use the
+variable that `with ... as` binds, possibly from another thread."""
+_COMMIT_SHARE = 0.7
+"""Of the time to close: for the listener and the last commit; the rest is for leaving."""
+
+
+class GroupLife:
+    """See the module. `topics` empty: without membership (then partitions are given by `assign`)."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        fetcher: Fetcher,
+        settings: ConsumerSettings,
+        group: GroupSettings,
+        heartbeats: Heartbeats,
+        listener: Any,
+    ) -> None:
+        self.holdings = Holdings()
+        fetcher.upkeep.on_recreated = self.holdings.recreated
+        self.membership: Membership | None = None
+        self.rebalance: Rebalance | None = None
+        self.conflict: FlyqError | None = None
+        """What the next call raises."""
+        self.commits_itself = group.enable_auto_commit
+        fetcher.upkeep.resumes_at_log_start = not group.explicit_reset
+        # An explicit "latest" without automatic commits asks for the end of the log on every start.
+        self.stores_start = settings.auto_offset_reset == "latest" and (
+            group.enable_auto_commit or not group.explicit_reset
+        )
+        self._start_times: dict[PartitionKey, Reset] = {}
+        self._cluster = cluster
+        self._fetcher = fetcher
+        self._settings = settings
+        self._group = group
+        self._heartbeats = heartbeats
+        self._listener = listener
+        self._loop = asyncio.get_running_loop()
+        self._alone = os.urandom(_ID_BYTES)
+        self._alone_seq = 0
+        self._closing = False
+        self.committer = Committer(cluster, group.group_id, self._stamp_alone, is_member=False)
+        self._timer: asyncio.Task[None] | None = None
+
+    # -- members ---------------------------------------------------------------------------------------------
+
+    async def join(self, topics: Iterable[str]) -> None:
+        """Join the group and wait, for at most `request_timeout_ms`, for the partitions that no other member has to
+        release first. Joining then continues in the background. Raises if the group refuses this consumer."""
+        deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
+        views = await self._prepare(list(topics))
+        if self._closing:
+            raise ClientClosed("the consumer is closed")
+        clock = self._heartbeats.clock
+        member = GroupMember(
+            self._group.group_id,
+            list(views),
+            clock(),
+            lambda: os.urandom(_ID_BYTES),
+            instance=self._group.instance,
+            assignor=self._group.assignor,
+            rebalance_timeout_ms=self._group.max_poll_interval_ms,
+        )
+        self.membership = membership = Membership(member, clock, self._tell)
+        self.committer = Committer(self._cluster, self._group.group_id, membership.stamp, is_member=True)
+        self.rebalance = Rebalance(
+            self._cluster, self._fetcher, self._settings, self._group, self.holdings, membership, self.committer,
+            self._listener,
+        )  # fmt: skip
+        self.rebalance.subscribed(views)
+        self.rebalance.stores_start = self.stores_start
+        self.rebalance.start_times = self._start_times
+        self._fetcher.upkeep.pinned = True
+        self._heartbeats.add(membership)
+        self.start_committing()
+        while not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
+            await self.rebalance.changed(deadline - self._loop.time())
+        if self.rebalance.refused is not None:
+            raise self.rebalance.refused
+        self._loop.call_later(_LISTENER_DELAY, self.rebalance.listening.set)
+
+    async def refresh(self, topics: Iterable[str]) -> None:
+        """Refresh cached topics, which may have grown or been recreated. During an outage the cache is used."""
+        if cached := {name for name in topics if name in self._cluster.cache.topics}:
+            with suppress(FlyqError):
+                await self._cluster.refresh(cached)
+
+    async def _prepare(self, topics: list[str]) -> dict[str, TopicView]:
+        """Look up newly subscribed topics and fix the group's starting point in all their partitions."""
+        await self.refresh(topics)
+        views = {name: await self._cluster.topic(name) for name in topics}
+        await self._store_start(
+            {
+                TopicPartition(name, n): view.topic_id
+                for name, view in views.items()
+                for n in range(len(view.partitions))
+            }
+        )
+        return views
+
+    async def _store_start(self, topic_ids: Mapping[TopicPartition, int]) -> None:
+        if self.stores_start:
+            self._start_times.update(await start_offsets.store_log_ends(self._cluster, self._group.group_id, topic_ids))
+
+    def _tell(self, events: list[Event]) -> None:
+        """In the thread of heartbeats."""
+        try:
+            self._loop.call_soon_threadsafe(self._heard, events)
+        except RuntimeError:
+            return  # the user's loop has ended
+
+    def _heard(self, events: list[Event]) -> None:
+        if self.rebalance is not None:
+            self.rebalance.heard(events)
+
+    async def subscribe(self, topics: Collection[str]) -> None:
+        """Other topics."""
+        if self.rebalance is None or self.membership is None:
+            raise UsageError("subscribe is for members of a group; assign changes the partitions of this consumer")
+        before = self.rebalance.topics
+        views = before | await self._prepare([name for name in topics if name not in before])
+        self.rebalance.subscribed({name: views[name] for name in topics})
+        self.membership.subscribe(self.rebalance.topics)
+
+    # -- without membership ----------------------------------------------------------------------------------
+
+    async def assign(self, wanted: Mapping[TopicPartition, int]) -> None:
+        """Read these partitions (and topic ids) and no others, the new ones from where the group stands."""
+        gone = [h for tp, h in self.holdings.by_tp.items() if wanted.get(tp) != h.key[0]]
+        if gone and self.commits_itself:
+            due = self.holdings.due()
+            await self._commit({h: due[h] for h in gone if h in due})
+        new = {tp: Holding((topic_id, tp.partition), 0) for tp, topic_id in wanted.items()}
+        new = {tp: h for tp, h in new.items() if tp not in self.holdings.by_tp or self.holdings.by_tp[tp] in gone}
+        await self._store_start({tp: wanted[tp] for tp in new})
+        found = await fetch_committed(self._cluster, self._group.group_id, [h.key for h in new.values()])
+        self.holdings.remove(gone, lost=False)
+        state = self._fetcher.state
+        left = [(tp, s.topic_id) for tp, s in state.partitions.items() if tp in wanted and tp not in new]
+        state.assign(left, None)
+        state.assign(wanted.items(), POLICY[self._settings.auto_offset_reset])
+        for tp, holding in new.items():
+            holding.ready = True
+            self.holdings.add(holding)
+            self.holdings.place(holding, tp, state.partitions[tp])
+            start_offsets.set_position(state, holding, found[holding.key], self._start_times.get(holding.key))
+        self._fetcher.changed()
+        self.start_committing()
+
+    def _stamp_alone(self, wanted: Mapping[PartitionKey, int]) -> Stamp:
+        self._alone_seq += 1
+        return Stamp(self._alone, 0, self._alone_seq, frozenset(wanted))
+
+    def now(self) -> float:
+        """Seconds of the clock that memberships count by."""
+        return self._heartbeats.clock()
+
+    # -- records ---------------------------------------------------------------------------------------------
+
+    def may_hand_out(self, holding: Holding) -> bool:
+        """O3."""
+        if not holding.ready or holding.gone or holding.revoked:
+            return False
+        return self.membership is None or self.membership.may_hand_out(holding.key, holding.serial)
+
+    def may_finish(self, holding: Holding) -> bool:
+        """May what comes before records that are done already be done, too, though the partition is asked back?"""
+        if not holding.ready or holding.gone:
+            return False
+        return self.membership is None or self.membership.may_finish(holding.key, holding.serial)
+
+    def finish(self) -> None:
+        """The next call is made: what was handed out is done."""
+        if self.holdings.in_hand:
+            waits = any(holding.revoked for holding in self.holdings.in_hand)
+            self.holdings.finish()
+            if waits and self.rebalance is not None:
+                self.rebalance.settle()
+
+    def check(self) -> None:
+        """Raise what the user has to know: another consumer commits for the same partitions, or the group does not take
+        this one."""
+        if self.conflict is not None:
+            error, self.conflict = self.conflict, None
+            raise error
+        if self.rebalance is not None and self.rebalance.refused is not None and not self.holdings.by_key:
+            raise self.rebalance.refused
+
+    async def changed(self, seconds: float) -> None:
+        """Wait until something is heard of the group, or the time is over."""
+        if self.rebalance is not None:
+            await self.rebalance.changed(seconds)
+        else:
+            await asyncio.sleep(seconds)
+
+    # -- commits ---------------------------------------------------------------------------------------------
+
+    def start_committing(self) -> None:
+        """By itself, every `auto_commit_interval_ms`."""
+        if self._timer is None and self.commits_itself:
+            self._timer = self._cluster.spawn(self._commit_now_and_then(), "flyq-auto-commit")
+
+    async def _commit_now_and_then(self) -> None:
+        while True:
+            await asyncio.sleep(self._group.auto_commit_interval_ms / 1000)
+            try:
+                await self.commit_due()
+            except FlyqError as error:
+                self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
+
+    async def commit_due(self) -> None:
+        """What is done; what is refused is told, not raised."""
+        await self._commit(self.holdings.due())
+
+    async def _commit(self, due: Mapping[Holding, Any]) -> None:
+        outcome = await self.committer.commit(due) if due else {}
+        if self.rebalance is not None:
+            self.rebalance.report(outcome)
+            return
+        for error in outcome.values():
+            if isinstance(error, OffsetConflict):
+                self.conflict = error
+                self._fetcher.changed()
+            if error is not None:
+                self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
+
+    # -- the end ---------------------------------------------------------------------------------------------
+
+    async def close(self, deadline: float) -> None:
+        """Commit what is done, give everything back, leave; at the deadline (the loop's time) whatever is left is given
+        up. A static member leaves so that it finds its partitions again when it comes back."""
+        if self._closing:
+            return
+        self._closing = True
+        now = self._loop.time()
+        if self._timer is not None:
+            self._timer.cancel()
+        try:
+            if self.rebalance is not None and self.membership is not None:
+                await self.rebalance.finish(now + (deadline - now) * _COMMIT_SHARE)
+                self.membership.leave(static=self._group.instance is not None)
+                async with asyncio.timeout_at(deadline):
+                    await self.rebalance.left.wait()
+            elif self.commits_itself:
+                async with asyncio.timeout_at(deadline):
+                    await self.commit_due()
+        except TimeoutError:
+            self._cluster.events.emit(
+                "group_trouble", "the consumer is closed, and the group has not confirmed that it left",
+                error="TimeoutError",
+            )  # fmt: skip
+        finally:
+            self.committer.stop()
+            if self.membership is not None:
+                self._heartbeats.drop(self.membership)

@@ -1,0 +1,512 @@
+"""Gathers a producer's records into batches and decides what is sent when: a pure machine, time is an argument.
+
+Order: a partition has at most one request under way, and what failed goes back to the front of its queue, so
+records of a partition reach its log in the order in which they were accepted, retries included. While a request is
+under way the next batches fill, so throughput does not need more than one. The numbers of an idempotent producer are
+kept by `sequences`.
+
+Bounds: the sum of `size` of all batches that are not done stays within `buffer_memory`, except for the headers of
+batches that a topic change adds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.partitioner import Partitioner
+from flyq.client.producer.batch import EMPTY_SIZE, Batch
+from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.producer.rebatch import rebatch
+from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, unknown_delivery
+from flyq.model.errors import (
+    BufferFull,
+    CorruptBatch,
+    DeliveryTimeout,
+    DeliveryUnknown,
+    DuplicateSequence,
+    FencedProducer,
+    FlyqError,
+    InvalidBatch,
+    InvalidRecord,
+    OutOfOrderSequence,
+    RecordTooLarge,
+    RejectedByValidator,
+    UnknownPartition,
+    UnknownProducer,
+    UsageError,
+)
+from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
+from flyq.records.compression import NONE
+from flyq.records.message import Headers, own_headers
+
+PER_RECORD = RECORD_OVERHEAD + 8
+"""`record_size` of an empty record."""
+
+_LARGEST_TIMESTAMP = 2**62
+_PICKY = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
+"""Answers that one batch of a request brings upon the others."""
+_BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
+"""The broker does not take this producer's numbers any more; nothing was written."""
+
+
+class Accumulator:
+    """See the module. `wake_at` is when `ready` or `expire` may have something for its owner to do; it only falls
+    by itself, and the owner raises it again to `next_wakeup()` once it has looked."""
+
+    def __init__(
+        self,
+        *,
+        batch_size: int,
+        linger: float,
+        buffer_memory: int,
+        max_request_bytes: int,
+        delivery_timeout: float,
+        backoff: Backoff,
+        codec: int = NONE,
+        sequencer: Sequencer | None = None,
+    ) -> None:
+        self.buffered = 0
+        self.sequencer = sequencer
+        self.wake_at = float("inf")
+        self.buffer_memory = buffer_memory
+        self._batch_size = batch_size
+        self._linger = linger
+        self._max_request = max_request_bytes
+        self._delivery_timeout = delivery_timeout
+        self._backoff = backoff
+        self._codec = codec
+        self._active: dict[PartitionQueue, None] = {}  # those with batches, queued or under way
+        self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
+
+    # -- records in ---------------------------------------------------------------------------------------
+
+    def topic(self, view: TopicView, partitioner: Partitioner) -> TopicQueues:
+        """Queues for a topic."""
+        return TopicQueues(view, partitioner, self._batch_size, self._largest)
+
+    def update(self, topic: TopicQueues, view: TopicView) -> None:
+        """The topic's metadata has changed."""
+        topic.update(view, self._batch_size, self._largest)
+        if topic.retired:
+            self.recreated[topic] = None
+
+    @property
+    def _largest(self) -> int:
+        return min(self._max_request, self.buffer_memory)
+
+    def append(
+        self,
+        topic: TopicQueues,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Headers | None,
+        timestamp: int,
+        partition: int | None,
+        now: float,
+    ) -> Batch:
+        """The open batch that holds the record now, as its last. Raises `InvalidRecord`, `RecordTooLarge`,
+        `UsageError` (no such partition) and `BufferFull`; then nothing has changed."""
+        if type(value) is bytes and key is None and not headers:
+            size = PER_RECORD + len(value)
+        else:
+            size = record_size(key, value, headers)
+        room = self.buffer_memory - self.buffered
+        if size > room:
+            self.check(topic, key, value, headers)
+            raise BufferFull(self._full(size))
+        limit = topic.batch_limit - size
+        if partition is not None:
+            queue = self.queue(topic, partition)
+        elif key is not None:
+            queue = topic.queues[topic.partitioner.for_key(key, topic.count)]
+        else:
+            queue = topic.queues[topic.partitioner.for_keyless(topic.count)]
+            if topic.partitioner.keyless_run(topic.count):
+                if not queue.in_flight if queue.open is None else queue.open.size > limit:
+                    queue = topic.move_on()
+                topic.run = queue
+        batch = queue.open
+        if batch is None or batch.size > limit:
+            self.check(topic, key, value, headers)
+            if size + EMPTY_SIZE > room:
+                raise BufferFull(self._full(size))
+            batch = self.open_batch(queue, now)
+        if partition is not None:
+            batch.explicit.append((len(batch.values), 1))
+        if headers:
+            batch.headers[len(batch.values)] = own_headers(headers)
+        if timestamp != batch.timestamp:
+            batch.begin_run(timestamp)
+        if key is not None:
+            batch.add_keys((key,))
+        batch.values.append(value)
+        batch.size += size
+        self.buffered += size
+        return batch
+
+    def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
+        """`append` for a value that comes alone, as most do, and goes where the one before it went, as most do. None:
+        it is not that simple, and nothing has changed."""
+        queue = topic.run
+        if queue is None or type(value) is not bytes or (batch := queue.open) is None:
+            return None
+        size = PER_RECORD + len(value)
+        filled, buffered = batch.size + size, self.buffered + size
+        if filled > topic.batch_limit or buffered > self.buffer_memory:
+            return None
+        if timestamp != batch.timestamp:
+            batch.begin_run(timestamp)
+        batch.values.append(value)
+        batch.size = filled
+        self.buffered = buffered
+        return batch
+
+    def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
+        """Close the queue's open batch, which is full, and start another."""
+        full = queue.open
+        if full is not None:
+            full.seal(self._codec, checksum=self.sequencer is None)
+            full.ready_at = now
+        batch = Batch(queue.topic.name, queue.partition, now + self._linger, now + self._delivery_timeout)
+        if not queue.in_flight:  # else the answer to what is under way wakes the owner
+            wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
+            if wake_at < self.wake_at:
+                self.wake_at = wake_at
+        self.buffered += batch.size
+        queue.batches.append(batch)
+        queue.open = batch
+        self._active[queue] = None
+        return batch
+
+    def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: Headers | None) -> int:
+        """Bytes of room that the record needs. Raises `InvalidRecord` or `RecordTooLarge`."""
+        size = record_size(key, value, headers)
+        if size + EMPTY_SIZE > self._largest:
+            setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
+            raise RecordTooLarge(
+                f"a record of {size} bytes does not fit the producer's {setting}={self._largest}",
+                {"size": size, "limit": self._largest - EMPTY_SIZE},
+            )
+        if size + EMPTY_SIZE > topic.record_limit:  # `size` is an upper bound; the broker checks the encoded size
+            encoded = len(
+                encode_batch([0], [key], [value], [own_headers(headers)] if headers else None, checksum=False)
+            )
+            if encoded > topic.record_limit:
+                raise RecordTooLarge(
+                    f"a record of {encoded} bytes, including its batch header, does not fit "
+                    f"max.message.bytes={topic.record_limit} of topic {topic.name}",
+                    {"size": encoded, "limit": topic.record_limit},
+                )
+        return size + EMPTY_SIZE
+
+    def has_room(self, size: int) -> bool:
+        """Would `size` more bytes fit?"""
+        return self.buffered + size <= self.buffer_memory
+
+    def _full(self, size: int) -> str:
+        return (
+            f"{self.buffered} of buffer_memory={self.buffer_memory} bytes wait to be delivered, no room for {size} "
+            "more; await room(), use send(), or send less"
+        )
+
+    def queue(self, topic: TopicQueues, partition: int) -> PartitionQueue:
+        """Return the queue of a partition. Raises `UsageError` if there is no such partition."""
+        if type(partition) is not int or not 0 <= partition < topic.count:
+            raise UsageError(f"{topic.name} has the partitions 0 to {topic.count - 1}, not {partition!r}")
+        return topic.queues[partition]
+
+    # -- what to send -------------------------------------------------------------------------------------
+
+    def ready(self, now: float) -> list[PartitionQueue]:
+        """Queues of which something should be sent now."""
+        return [queue for queue in self._active if self._ready_at(queue) <= now]
+
+    def _ready_at(self, queue: PartitionQueue) -> float:
+        if queue.in_flight or not queue.batches or (self.sequencer is not None and self.sequencer.blocked(queue)):
+            return float("inf")
+        if queue.topic.retired:
+            return float("inf")
+        return max(queue.retry_at, queue.batches[0].ready_at)
+
+    def next_wakeup(self) -> float:
+        """When `ready` or `expire` may have something; infinity = nothing is waiting."""
+        wakeup = float("inf")
+        for queue in self._active:
+            wakeup = min(wakeup, self._ready_at(queue))
+            if queue.batches:
+                wakeup = min(wakeup, queue.batches[0].deadline)
+            for batch in queue.in_flight:
+                if not batch.done:
+                    wakeup = min(wakeup, batch.deadline)
+                    break
+        return wakeup
+
+    def take(self, queue: PartitionQueue, room: int, now: float) -> list[Batch]:
+        """Batches of a ready queue, sealed, of together at most `room` bytes, for one request; an empty list when
+        not even the first fits. They are under way until `succeeded` or `failed`."""
+        taken: list[Batch] = []
+        most = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
+        while queue.batches and len(taken) < most and not (taken and (taken[0].alone or queue.batches[0].alone)):
+            batch = queue.batches[0]
+            if batch.ready_at > now:
+                break
+            try:
+                size = len(batch.seal(self._codec, checksum=self.sequencer is None))
+            except FlyqError as error:  # cannot be for records that `append` took
+                queue.batches.popleft()
+                self._finish(batch, -1, error)
+                continue
+            if batch is queue.open:
+                queue.open = None
+            if size > room:
+                break
+            room -= size
+            taken.append(queue.batches.popleft())
+        queue.in_flight = taken
+        if self.sequencer is not None:
+            self.sequencer.number(queue, taken)
+        for batch in taken:
+            batch.attempts += 1
+        self._settle(queue)
+        return taken
+
+    def postpone(self, queue: PartitionQueue, error: FlyqError, now: float) -> None:
+        """The queue cannot be sent now (no leader, no connection)."""
+        queue.last_error = error
+        queue.attempts += 1
+        queue.retry_at = now + self._backoff.delay(queue.attempts)
+
+    # -- outcomes -----------------------------------------------------------------------------------------
+
+    def succeeded(self, queue: PartitionQueue, base_offset: int, offsets: Sequence[int] = ()) -> None:
+        """The request under way was acknowledged; `base_offset` -1 = without offsets (acks=0). `offsets`: of each
+        batch, if they do not follow one another in the log."""
+        batches, queue.in_flight = queue.in_flight, []
+        queue.attempts = 0
+        queue.retry_at = 0.0
+        queue.last_error = None
+        for at, batch in enumerate(batches):
+            if len(offsets) == len(batches):
+                base_offset = offsets[at]
+            if not batch.done:  # else its time was over
+                self._finish(batch, base_offset, None)
+            if base_offset >= 0:
+                base_offset += batch.count
+        self._settle(queue)
+
+    def failed(
+        self, queue: PartitionQueue, error: FlyqError, *, unknown: bool, now: float, retry: bool = True
+    ) -> list[Batch]:
+        """The request under way failed. `unknown`: it may have been written. Returns the batches that failed for
+        good; the others are back at the front of the queue (none is without `retry`)."""
+        if isinstance(error, DuplicateSequence) and len(queue.in_flight) == 1:
+            self.succeeded(queue, -1)
+            return []
+        batches = [batch for batch in queue.in_flight if not batch.done]
+        dropped = [batch for batch in queue.in_flight if batch.done]  # their time was over
+        for batch in dropped:
+            batch.unknown -= not unknown  # `expire` could not know
+        queue.in_flight = []
+        lost: list[Batch] = []
+        broken = None
+        if self.sequencer is not None and isinstance(error, _BROKEN):
+            broken = error
+            self.postpone(queue, error, now)
+            queue.batches.extendleft(reversed(batches))
+        elif retry and error.retriable:
+            self.postpone(queue, error, now)
+            for batch in batches:
+                batch.unknown += unknown
+            queue.batches.extendleft(reversed(batches))
+        elif len(batches) > 1 and isinstance(error, _PICKY):
+            for batch in batches:
+                batch.alone = True
+            queue.batches.extendleft(reversed(batches))
+        elif len(batches) == 1 and (limit := _split_limit(batches[0], error)):
+            dropped += batches  # its sequence numbers are reused
+            queue.batches.extendleft(reversed(self._rebatch(batches[0], limit)))
+        else:
+            queue.attempts = 0
+            for batch in batches:
+                batch.unknown += unknown  # then its numbers are not given to others, see `_mend`
+                self._finish(batch, -1, _after_unknown(error) if batch.unknown else error)
+            lost = batches
+        lost += self._mend(queue, [*dropped, *lost], broken)
+        self._settle(queue)
+        return lost
+
+    def _rebatch(self, batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
+        parts = rebatch(batch, limit, topic)
+        self.buffered += sum(part.size for part in parts) - batch.size
+        return parts
+
+    def reroute(self) -> list[Batch]:
+        """Move buffered records to recreated topics that have no request in flight. Returns the batches that failed."""
+        failed: list[tuple[Batch, FlyqError]] = []
+        for topic in list(self.recreated):
+            if not any(queue.in_flight for queue in topic.retired):
+                del self.recreated[topic]
+                failed += self._reroute(topic)
+        for batch, error in failed:
+            self._finish(batch, -1, error)
+        return [batch for batch, _ in failed]
+
+    def _reroute(self, topic: TopicQueues) -> Iterator[tuple[Batch, FlyqError]]:
+        batches = sorted((batch for queue in topic.retired for batch in queue.batches), key=lambda b: b.deadline)
+        for queue in topic.retired:
+            queue.batches.clear()
+            self._settle(queue)
+        topic.retired = []
+        parts: list[Batch] = []
+        for batch in batches:
+            if batch.unknown:  # consumers may have read it from the deleted topic
+                message = f"topic {topic.name} was recreated; the records may have been written to the deleted topic"
+                yield batch, DeliveryUnknown(message, {"outcome": "unknown", "attempts": batch.attempts})
+                continue
+            try:
+                parts += self._rebatch(batch, topic.batch_limit, topic)
+            except Exception as error:  # a custom partitioner may raise anything
+                yield batch, UsageError(f"the records cannot be routed to the recreated topic {topic.name}: {error!r}")
+        for part in reversed(parts):
+            if part.partition < topic.count:
+                queue = topic.queues[part.partition]
+                queue.batches.appendleft(part)
+                self._active[queue] = None
+            else:
+                yield part, UnknownPartition(f"topic {topic.name} was recreated without partition {part.partition}")
+
+    def _mend(self, queue: PartitionQueue, dropped: Sequence[Batch], broken: FlyqError | None = None) -> list[Batch]:
+        """See `Sequencer.gave_up`, and `start_over` when the broker has said that the sequence is broken."""
+        if self.sequencer is None:
+            return []
+        lost = self.sequencer.start_over(queue, broken) if broken else self.sequencer.gave_up(queue, dropped)
+        for batch in lost:
+            self._finish(batch, -1, unknown_delivery(batch, broken))
+        return lost
+
+    def expire(self, now: float) -> list[Batch]:
+        """Fail what could not be delivered in time. A batch under way leaves its request to its fate, and its
+        partition stays occupied until that is known."""
+        late: list[Batch] = []
+        for queue in list(self._active):
+            for batch in queue.in_flight:
+                if not batch.done and batch.deadline <= now:
+                    batch.unknown += 1
+                    self._finish(batch, -1, self._too_late(queue, batch))
+                    late.append(batch)
+            dropped: list[Batch] = []
+            while queue.batches and queue.batches[0].deadline <= now:
+                batch = queue.batches.popleft()
+                if batch is queue.open:
+                    queue.open = None
+                self._finish(batch, -1, self._too_late(queue, batch))
+                dropped.append(batch)
+            late += [*dropped, *self._mend(queue, dropped)]
+            if not queue.batches and not queue.in_flight and queue.retry_at < float("inf"):
+                queue.attempts = 0  # the next record gets an attempt of its own, not the rest of this backoff
+                queue.retry_at = 0.0
+            self._settle(queue)
+        return late
+
+    def abandon(self, error: FlyqError) -> list[Batch]:
+        """Fail everything that is not done; the producer closes."""
+        lost: list[Batch] = []
+        for batch in list(self.unfinished()):
+            self._finish(batch, -1, error)
+            lost.append(batch)
+        for queue in self._active:
+            queue.batches.clear()
+            queue.in_flight = []
+            queue.open = None
+        self._active.clear()
+        return lost
+
+    def drop_queue(self, queue: PartitionQueue, error: FlyqError) -> list[Batch]:
+        """Fail what waits in a queue whose topic or partition is gone."""
+        lost = list(queue.batches)
+        queue.batches.clear()
+        queue.open = None
+        for batch in lost:
+            self._finish(batch, -1, _after_unknown(error) if batch.unknown else error)
+        self._mend(queue, lost)
+        self._settle(queue)
+        return lost
+
+    def drop_waiting(self, error: FlyqError) -> list[Batch]:
+        """Fail the batches of every partition that has no request in flight."""
+        waiting = [queue for queue in self._active if not queue.in_flight]
+        return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
+
+    def refuse(self, error: FlyqError) -> list[Batch]:
+        """There is no identity to be had: fail what waits for one."""
+        waiting = [queue for queue in self._active if self.sequencer is not None and self.sequencer.blocked(queue)]
+        return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
+
+    @property
+    def lacks_identity(self) -> bool:
+        """Something waits for an identity that is not there."""
+        sequencer = self.sequencer
+        return sequencer is not None and sequencer.wanted and any(map(sequencer.blocked, self._active))
+
+    def hasten(self, now: float) -> list[Batch]:
+        """Make all that waits ready (a flush). Returns what is not done."""
+        for queue in self._active:
+            for batch in queue.batches:
+                batch.ready_at = min(batch.ready_at, now)
+        self.wake_at = now
+        return list(self.unfinished())
+
+    def unfinished(self) -> Iterator[Batch]:
+        """Batches whose outcome is open, oldest first within a partition."""
+        for queue in self._active:
+            yield from (batch for batch in queue.in_flight if not batch.done)
+            yield from queue.batches
+
+    def _too_late(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
+        last = f"; last error: {queue.last_error.message}" if queue.last_error is not None else ""
+        fate = (
+            "it is unknown whether they are in the log: a retry may have written them"
+            if batch.unknown
+            else "they were not written"
+        )
+        count = batch.count or len(batch.values)
+        return DeliveryTimeout(
+            f"{count} records for {batch.topic}-{batch.partition} were not acknowledged within "
+            f"{self._delivery_timeout * 1000:.0f} ms after {batch.attempts} attempts; {fate}{last}",
+            {"outcome": "unknown" if batch.unknown else "not written", "attempts": batch.attempts},
+        )
+
+    def _finish(self, batch: Batch, base_offset: int, error: FlyqError | None) -> None:
+        self.buffered -= batch.size
+        batch.finish(base_offset, error)
+
+    def _settle(self, queue: PartitionQueue) -> None:
+        if not queue.batches and not queue.in_flight:
+            self._active.pop(queue, None)
+
+
+def _split_limit(batch: Batch, error: FlyqError) -> int:
+    """Return the size to split a refused batch into, or 0 if splitting cannot help or could duplicate records."""
+    limit = error.details.get("limit")
+    if isinstance(error, RecordTooLarge) and type(limit) is int and batch.count > 1 and not batch.unknown:
+        return min(limit, batch.size - 1)
+    return 0
+
+
+def _after_unknown(error: FlyqError) -> FlyqError:
+    """A refusal is not the whole truth when an attempt may have been written (P5)."""
+    if error.details.get("outcome") == "unknown":
+        return error
+    return type(error)(
+        f"{error.message}; it is unknown whether they are in the log: an attempt may have written the records",
+        error.details | {"outcome": "unknown"},
+    )
+
+
+def check_timestamp(timestamp: int) -> int:
+    """A timestamp that a user gave. Raises `InvalidRecord`."""
+    if type(timestamp) is not int or not 0 <= timestamp <= _LARGEST_TIMESTAMP:
+        raise InvalidRecord(f"a timestamp is milliseconds since 1970, not {timestamp!r}")
+    return timestamp

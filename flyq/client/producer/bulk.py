@@ -1,0 +1,191 @@
+"""Many records at once into an accumulator, as columns: the fast path of `send_many`.
+
+Nothing here loops over records in Python but where records of several partitions have to be told apart.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import accumulate
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+from flyq.client.producer.accumulator import PER_RECORD, Accumulator
+from flyq.client.producer.batch import EMPTY_SIZE
+from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
+from flyq.records.message import Message
+
+_PLAIN = {bytes, type(None)}
+_TUPLE = {tuple}
+_MESSAGE = {Message}
+
+
+class Columns(NamedTuple):
+    """Plain records: `keys` None = none has one. `size` is the sum of their `record_size`."""
+
+    keys: Sequence[bytes | None] | None
+    values: Sequence[bytes | None]
+    size: int
+
+
+def columns_of(keys: Sequence[bytes | None] | None, values: Sequence[bytes | None]) -> Columns:
+    """The columns with their size."""
+    size = PER_RECORD * len(values) + _length(values)
+    return Columns(keys, values, size if keys is None else size + _length(keys))
+
+
+def _length(column: Sequence[bytes | None]) -> int:
+    try:
+        return sum(map(len, column))  # type: ignore[arg-type]
+    except TypeError:
+        return sum([len(entry) for entry in column if entry is not None])
+
+
+def as_columns(records: Sequence[Any]) -> Columns | None:
+    """The columns of a list of values, of (key, value) pairs, or of messages without headers and timestamps; None
+    for anything else: mixed lists, headers, wrong types."""
+    kinds = set(map(type, records))
+    if kinds <= _PLAIN:
+        return columns_of(None, records)
+    if kinds == _TUPLE and set(map(len, records)) == {2}:
+        keys = list(map(itemgetter(0), records))
+        values = list(map(itemgetter(1), records))
+    elif kinds == _MESSAGE and not any(m.headers or m.timestamp is not None for m in records):
+        keys = [m.key for m in records]
+        values = [m.value for m in records]
+    else:
+        return None
+    if set(map(type, values)) <= _PLAIN and (kinds := set(map(type, keys))) <= _PLAIN:
+        return columns_of(None if bytes not in kinds else keys, values)
+    return None
+
+
+def sizes_of(columns: Columns) -> list[int]:
+    """`record_size` of each record."""
+    values = columns.values
+    plain = [len(v) + PER_RECORD if v is not None else PER_RECORD for v in values]
+    if columns.keys is None:
+        return plain
+    return [size + len(key) if key is not None else size for size, key in zip(plain, columns.keys, strict=True)]
+
+
+def spread(topic: TopicQueues, columns: Columns, partition: int | None) -> dict[int, list[int] | None] | None:
+    """Partition -> indices of its records (None = all of them), or None for records without a key that may stay
+    together: those go where the partitioner wants them, batch by batch."""
+    count = topic.count
+    if partition is not None:
+        return {partition: None}
+    keys = columns.keys
+    if keys is None:
+        if topic.partitioner.keyless_run(count):
+            return None
+        chosen: Sequence[int] = [topic.partitioner.for_keyless(count) for _ in columns.values]
+    elif None in keys:
+        chosen = [
+            topic.partitioner.for_key(key, count) if key is not None else topic.partitioner.for_keyless(count)
+            for key in keys
+        ]
+    else:
+        chosen = topic.partitioner.for_keys(keys, count)  # type: ignore[arg-type]
+    groups: dict[int, list[int]] = {number: [] for number in set(chosen)}
+    if len(groups) == 1:
+        return dict.fromkeys(groups)
+    appends = {number: group.append for number, group in groups.items()}
+    for index, number in enumerate(chosen):
+        appends[number](index)
+    return {**groups}
+
+
+def pick(columns: Columns, indices: list[int]) -> Columns:
+    """The records of these indices."""
+    if len(indices) == 1:
+        at = indices[0]
+        return columns_of(None if columns.keys is None else (columns.keys[at],), (columns.values[at],))
+    getter = itemgetter(*indices)
+    return columns_of(None if columns.keys is None else getter(columns.keys), getter(columns.values))
+
+
+class _Feed:
+    """Columns on their way into batches: `at` records of together `before` bytes are in. Where each one ends is only
+    reckoned if they do not fit together."""
+
+    __slots__ = ("_ends", "at", "before", "columns", "count")
+
+    def __init__(self, columns: Columns) -> None:
+        self.columns = columns
+        self.count = len(columns.values)
+        self.at = self.before = 0
+        self._ends: list[int] | None = None
+
+    def next_size(self) -> int:
+        """Of the next record."""
+        keys, values, _ = self.columns
+        return PER_RECORD + len(values[self.at] or b"") + len((keys and keys[self.at]) or b"")
+
+    def take(self, room: int) -> Columns:
+        """As many records as fit into `room` bytes, but at least one."""
+        keys, values, total = self.columns
+        start, before = self.at, self.before
+        if total - before <= room:
+            stop, end = self.count, total
+        else:
+            ends = self._ends = self._ends or list(accumulate(sizes_of(self.columns)))
+            stop = max(bisect_right(ends, before + room), start + 1)
+            end = ends[stop - 1]
+        self.at, self.before = stop, end
+        if stop - start < self.count:
+            keys, values = None if keys is None else keys[start:stop], values[start:stop]
+        return Columns(keys, values, end - before)
+
+
+def extend(machine: Accumulator, queue: PartitionQueue, columns: Columns, timestamp: int, now: float) -> list[Span]:
+    """Append all records, each of which fits a batch, to the queue, over as many batches as it takes."""
+    spans: list[Span] = []
+    feed = _Feed(columns)
+    while feed.at < feed.count:
+        spans.append(_fill(machine, queue, feed, timestamp, now))
+    return spans
+
+
+def extend_sticky(machine: Accumulator, topic: TopicQueues, columns: Columns, timestamp: int, now: float) -> list[Span]:
+    """The same for records without a key: whenever a batch is full, the partitioner says where to go on."""
+    spans: list[Span] = []
+    feed = _Feed(columns)
+    partitioner = topic.partitioner
+    while feed.at < feed.count:
+        queue = topic.queues[partitioner.for_keyless(topic.count)]
+        if not queue.in_flight if queue.open is None else queue.open.size + feed.next_size() > topic.batch_limit:
+            queue = topic.move_on()
+        spans.append(_fill(machine, queue, feed, timestamp, now))
+    return spans
+
+
+def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: int, now: float) -> Span:
+    """Fill one batch with what comes next."""
+    limit = queue.topic.batch_limit
+    batch = queue.open
+    if batch is None or batch.size + feed.next_size() > limit:
+        batch = machine.open_batch(queue, now)
+    keys, values, size = feed.take(limit - batch.size)
+    at, count = len(batch.values), len(values)
+    if timestamp != batch.timestamp:
+        batch.begin_run(timestamp)
+    if keys is not None:
+        batch.add_keys(keys)
+    batch.values.extend(values)
+    batch.size += size
+    machine.buffered += size
+    return Span(batch, at, count)
+
+
+def bulk_room(columns: Columns, topic: TopicQueues) -> int:
+    """An upper bound of the buffer that these records take: their bytes, a batch for every partition that they may
+    go to, and the batches that get full (two that follow each other hold more than one limit)."""
+    full = 2 * columns.size // max(topic.batch_limit - EMPTY_SIZE, 1)
+    return columns.size + EMPTY_SIZE * (full + min(len(columns.values), topic.count))
+
+
+def all_fit(columns: Columns, limit: int) -> bool:
+    """Has each record room in a batch of `limit` bytes?"""
+    return columns.size + EMPTY_SIZE <= limit or max(sizes_of(columns)) + EMPTY_SIZE <= limit

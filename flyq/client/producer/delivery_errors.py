@@ -1,0 +1,65 @@
+"""What is told of batches that failed or may be in the log more than once (P5): nothing is hidden."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flyq.client.events import Notifier
+from flyq.client.producer.batch import Batch
+from flyq.client.producer.queues import PartitionQueue
+from flyq.model.errors import ConnectionLost, FlyqError, LogClosed, OutcomeUnknown, RequestTimedOut
+
+
+def may_be_written(error: FlyqError) -> bool:
+    """Could the records of a request that ended like this be in the log (P5)? A log that was closed may have taken
+    them before; so may a broker that met a mistake of its own, or an error that this version does not know: both are
+    a plain `FlyqError`. One that stopped leading while the request waited (L1), or whose disk failed, tells it in the
+    details, and so does an answer that cannot be read."""
+    return (
+        isinstance(error, (ConnectionLost, RequestTimedOut, OutcomeUnknown, LogClosed))
+        or type(error) is FlyqError
+        or error.details.get("outcome") == "unknown"
+    )
+
+
+def warn_of_copies(events: Notifier, queue: PartitionQueue) -> None:
+    """The request under way was acknowledged, without numbers: earlier attempts may have been written too."""
+    doubtful = [batch for batch in queue.in_flight if batch.unknown]
+    if doubtful:
+        records = sum(batch.count for batch in doubtful)
+        copies = 1 + max(batch.unknown for batch in doubtful)
+        events.emit(
+            "possible_duplicate",
+            f"{records} records of {queue.topic.name}-{queue.partition} were sent again after attempts whose "
+            f"outcome is unknown: they may be in the log up to {copies} times",
+            topic=queue.topic.name,
+            partition=queue.partition,
+            records=records,
+            copies=copies,
+        )
+
+
+def report(events: Notifier, lost: Iterable[Batch]) -> None:
+    """These batches have failed. With numbers and an unknown outcome, only the application can make a duplicate now,
+    by sending the records again; it has to know."""
+    for batch in lost:
+        error = batch.error
+        where = batch.topic if batch.partition < 0 else f"{batch.topic}-{batch.partition}"
+        events.emit(
+            "delivery_failed",
+            f"{batch.count} records for {where}: {error}",
+            topic=batch.topic,
+            partition=batch.partition,
+            records=batch.count,
+            error=type(error).__name__,
+        )
+        if batch.sequence >= 0 and error is not None and error.details.get("outcome") == "unknown":
+            events.emit(
+                "possible_duplicate",
+                f"{batch.count} records for {batch.topic}-{batch.partition} may be in the log although they failed: "
+                "sent again they may be there twice",
+                topic=batch.topic,
+                partition=batch.partition,
+                records=batch.count,
+                copies=2,
+            )

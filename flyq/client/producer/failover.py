@@ -1,0 +1,167 @@
+"""What a producer does about leaders that fail.
+
+A leader that refuses, is gone or keeps silent is told to the cluster's `watch`. When that finds a newer one, records go
+there at once; a request that the old one has not answered is given up then, its outcome unknown: it may hang for as
+long as a broker is paused or cut off from the others, and it names an epoch that is over.
+"""
+
+from __future__ import annotations
+
+from asyncio import get_running_loop
+from collections.abc import Callable, Iterator, Sequence
+
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leader_watch import Behind, LeaderWatch, is_leadership
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import Batch
+from flyq.client.producer.queues import PartitionQueue
+from flyq.model.errors import ConnectionLost, FlyqError
+
+_NEVER = float("inf")
+
+
+class Outstanding:
+    """A produce request under way. `queues` are None where its answer is no longer waited for; `suspect_at` is when
+    silence about it begins to mean something."""
+
+    __slots__ = ("broker", "connection", "deadline", "epochs", "queues", "sent_at", "suspect_at")
+
+    def __init__(
+        self,
+        connection: Connection,
+        queues: Sequence[PartitionQueue],
+        epochs: list[int],
+        now: float,
+        suspect_at: float,
+        deadline: float,
+    ) -> None:
+        self.connection = connection
+        self.broker = connection.hello.broker_id
+        self.queues: list[PartitionQueue | None] = list(queues)
+        self.epochs = epochs
+        self.sent_at = now
+        self.suspect_at = suspect_at
+        self.deadline = deadline
+
+    def waiting(self) -> Iterator[tuple[int, PartitionQueue, int]]:
+        """(place, queue, epoch) of those whose answer is waited for."""
+        for at, queue in enumerate(self.queues):
+            if queue is not None:
+                yield at, queue, self.epochs[at]
+
+
+class Failover:
+    """Of one producer. `report` is told of batches that failed for good, `go_on` is called when leaders were found."""
+
+    def __init__(
+        self,
+        watch: LeaderWatch,
+        machine: Accumulator,
+        report: Callable[[list[Batch]], None],
+        go_on: Callable[[], None],
+    ) -> None:
+        self.requests: dict[Outstanding, None] = {}
+        self._watch = watch
+        self._machine = machine
+        self._report = report
+        self._go_on = go_on
+        self._loop = get_running_loop()
+        self._seeking: dict[PartitionQueue, int] = {}
+        """Those whose leader failed, and its epoch."""
+        self._opening: dict[PartitionQueue, tuple[int, int]] = {}
+        """Those that wait for a connection: to which broker, and its epoch."""
+        self._behind = Behind()
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Nothing is sent any more."""
+        self._stopped = True
+
+    def suspect(self, now: float) -> bool:
+        """Ask others about brokers that have left a request unanswered for a while. Is there another one?"""
+        silent = [request for request in self.requests if request.suspect_at <= now]
+        for request in silent:
+            request.suspect_at = _NEVER
+            for _, queue, epoch in request.waiting():
+                self._watch.lost(queue.tp, request.broker, epoch, self._leader_found)
+            self._give_up_moved(request, now)
+        return bool(silent)
+
+    def crowded(self, queues: Sequence[PartitionQueue], broker: int) -> None:
+        """They wait until the broker has answered others. One that leaves these unanswered is suspect for them too,
+        unless they get their turn soon."""
+        if any(request.broker == broker and request.suspect_at == _NEVER for request in self.requests):
+            for queue in queues:
+                epoch = queue.topic.view.partitions[queue.partition].leader_epoch
+                self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
+
+    def seek(self, queue: PartitionQueue, broker: int | None, epoch: int, error: FlyqError) -> None:
+        """The queue was put off because the leader of `epoch` failed it: it goes on as soon as another is known."""
+        soon = self._behind.delay(queue, error, epoch)
+        if soon is not None:
+            queue.retry_at = min(queue.retry_at, self._loop.time() + soon)
+            return
+        if not is_leadership(error) or self._stopped:
+            return
+        if self._watch.has_newer(queue.tp, epoch):
+            queue.retry_at = 0.0
+        else:
+            self._seeking[queue] = epoch
+            self._watch.lost(queue.tp, broker, epoch, self._leader_found)
+
+    def found(self, queue: PartitionQueue) -> None:
+        """Its leader does what it should."""
+        if self._seeking or self._watch.lost_leaders or self._behind.times:
+            self._behind.times.pop(queue, None)
+            self._seeking.pop(queue, None)
+            self._watch.found(queue.tp, self._leader_found)
+
+    def opening(self, queues: Sequence[PartitionQueue], broker: int) -> None:
+        """They wait for a connection; a broker that does not take it is suspect too."""
+        for queue in queues:
+            epoch = queue.topic.view.partitions[queue.partition].leader_epoch
+            self._opening[queue] = (broker, epoch)
+            self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
+
+    def opened(self, queues: Sequence[PartitionQueue], broker: int) -> list[tuple[PartitionQueue, int]]:
+        """The connection is there, or cannot be made. Those that still wait for it, with the epoch of their leader."""
+        found: list[tuple[PartitionQueue, int]] = []
+        for queue in queues:
+            waits_for, epoch = self._opening.get(queue, (-1, -1))
+            if waits_for == broker:  # else it has gone elsewhere
+                del self._opening[queue]
+                self._watch.found(queue.tp, self._leader_found)
+                found.append((queue, epoch))
+        return found
+
+    def _leader_found(self) -> None:
+        """Metadata names newer leaders."""
+        if self._stopped:
+            return
+        for queue, (_, epoch) in list(self._opening.items()):
+            if self._watch.has_newer(queue.tp, epoch):
+                del self._opening[queue]
+                queue.retry_at = 0.0
+        for queue, epoch in list(self._seeking.items()):
+            if self._watch.has_newer(queue.tp, epoch):
+                del self._seeking[queue]
+                queue.retry_at = 0.0
+        now = self._loop.time()
+        for request in [r for r in self.requests if now - r.sent_at >= self._watch.suspect_seconds]:
+            self._give_up_moved(request, now)
+        self._go_on()
+
+    def _give_up_moved(self, request: Outstanding, now: float) -> None:
+        """Send what another broker leads by now there, whatever becomes of the request at the old one."""
+        moved = [(at, queue) for at, queue, epoch in request.waiting() if self._watch.has_newer(queue.tp, epoch)]
+        if not moved:
+            return
+        error = ConnectionLost(
+            f"broker {request.broker} has not answered for {now - request.sent_at:.1f} s, and another one leads now"
+        )
+        for at, queue in moved:
+            request.queues[at] = None
+            self._report(self._machine.failed(queue, error, unknown=True, now=now))
+            queue.retry_at = 0.0
+        if request.connection.last_received < request.sent_at:
+            request.connection.abort()  # nothing at all came: it would only keep others waiting

@@ -1,0 +1,88 @@
+"""Gets an idempotent producer its id and the next epochs, from whichever broker answers (P1, P5)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import Callable
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.sequences import Identity, Sequencer
+from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
+from flyq.protocol import apis
+from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
+
+_clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    """Leave spare ids to the parent. If both used one, a broker would discard one's batches as duplicates."""
+    for cluster in _clusters_with_spares:
+        cluster.spare_identities.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
+
+
+class IdentitySource:
+    """`on_change(error)` is called when the sequencer has another identity (None), or when there is none to be had."""
+
+    def __init__(self, cluster: Cluster, sequencer: Sequencer, on_change: Callable[[FlyqError | None], None]) -> None:
+        self._cluster = cluster
+        self._sequencer = sequencer
+        self._on_change = on_change
+        self._pid = os.getpid()
+        self._task: asyncio.Task[None] | None = None
+
+    def fetch_soon(self) -> None:
+        """Get what the sequencer wants, in the background, unless that is under way."""
+        if self._task is None:
+            self._task = self._cluster.spawn(self._fetch(), "flyq-producer-id")
+
+    def stop(self) -> None:
+        """Stop fetching, and leave the producer id to the client's next producer."""
+        if self._task is not None:
+            self._task.cancel()
+        if (spare := self._sequencer.release()) is not None and self._pid == os.getpid():
+            self._cluster.spare_identities.append(spare)
+            _clusters_with_spares.add(self._cluster)
+
+    async def _fetch(self) -> None:
+        """Tries for ever what may succeed: records that wait too long fail by themselves. An epoch that was raised
+        without anybody hearing of it harms nobody."""
+        attempt = 0
+        before = self._sequencer.to_raise
+        try:
+            while True:
+                try:
+                    found = await self._ask(before)
+                    break
+                except FlyqError as error:
+                    if isinstance(error, ClientClosed) or not (error.retriable or isinstance(error, OutcomeUnknown)):
+                        self._task = None
+                        self._on_change(error)
+                        return
+                attempt += 1
+                await asyncio.sleep(self._cluster.backoff.delay(attempt))
+        finally:
+            self._task = None
+        self._sequencer.learned(found)
+        if before is not None:
+            self._cluster.events.emit(
+                "producer_epoch_raised",
+                f"producer {before.producer_id} goes on as {found.producer_id} with epoch {found.epoch}: the sequence "
+                "of a partition was broken",
+                producer_id=found.producer_id,
+                epoch=found.epoch,
+            )
+        self._on_change(None)
+
+    async def _ask(self, before: Identity | None) -> Identity:
+        # Only for the first identity: if that one was fenced, older spares probably are too.
+        if self._sequencer.identity is None and self._cluster.spare_identities:
+            return self._cluster.spare_identities.pop()
+        request = InitProducerIdRequest() if before is None else InitProducerIdRequest(*before)
+        answer = await self._cluster.ask_any(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+        return Identity(answer.producer_id, answer.producer_epoch)

@@ -1,0 +1,98 @@
+"""What waits for each partition of a topic, and what the accumulator hands out of it."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import NamedTuple
+
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.partitioner import Partitioner
+from flyq.client.producer.batch import Batch
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+
+
+class PartitionQueue:
+    """Batches of one partition in order. The last one is `open` while it takes records. The last three belong to
+    `sequences`: the identity and next number of an idempotent producer here; `stale` = they cannot be used further."""
+
+    __slots__ = (
+        "attempts", "batches", "identity", "in_flight", "last_error", "next_sequence", "open", "partition", "retry_at",
+        "stale", "topic",
+    )  # fmt: skip
+
+    def __init__(self, topic: TopicQueues, partition: int) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.batches: deque[Batch] = deque()
+        self.open: Batch | None = None
+        self.in_flight: list[Batch] = []
+        self.attempts = 0
+        self.retry_at = 0.0
+        self.last_error: FlyqError | None = None
+        self.identity: tuple[int, int] | None = None
+        self.next_sequence = 0
+        self.stale = False
+
+    @property
+    def tp(self) -> TopicPartition:
+        """Its partition."""
+        return TopicPartition(self.topic.name, self.partition)
+
+
+class TopicQueues:
+    """The queues of a topic and how records are spread over them. `run` is where records without keys go on as long
+    as their batch is open and has room; None = the partitioner is asked. `users` counts the calls that hold them while
+    they wait. `used` is set by every request. `retired` holds the queues of a deleted topic of the same name until
+    their records are rerouted; nothing is sent meanwhile, so that newer records cannot overtake them."""
+
+    __slots__ = (
+        "batch_limit", "count", "name", "partitioner", "partitioner_name", "queues", "record_limit", "retired", "run",
+        "used", "users", "view",
+    )  # fmt: skip
+
+    def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, largest: int) -> None:
+        self.name = view.name
+        self.partitioner = partitioner
+        self.queues: list[PartitionQueue] = []
+        self.retired: list[PartitionQueue] = []
+        self.partitioner_name = view.partitioner
+        self.view = view
+        self.used = False
+        self.count = 0
+        self.users = 0
+        self.batch_limit = self.record_limit = 0
+        self.update(view, batch_size, largest)
+
+    def update(self, view: TopicView, batch_size: int, largest: int) -> None:
+        """Apply new metadata. A recreated topic has new logs, so it gets new queues with new sequence numbers."""
+        if view.topic_id != self.view.topic_id:
+            self.retired += [queue for queue in self.queues if queue.batches or queue.in_flight]
+            self.queues = []
+        self.view = view
+        while len(self.queues) < len(view.partitions):
+            self.queues.append(PartitionQueue(self, len(self.queues)))
+        self.count = len(view.partitions)
+        self.run: PartitionQueue | None = None
+        self.record_limit = min(largest, view.max_message_bytes or largest)
+        self.batch_limit = min(batch_size, self.record_limit)
+
+    @property
+    def is_idle(self) -> bool:
+        """Nothing waits or is under way, and nobody is about to add something."""
+        return not (self.users or self.retired or any(queue.batches or queue.in_flight for queue in self.queues))
+
+    def move_on(self) -> PartitionQueue:
+        """A run of records without keys has filled its batch (or that was sent, and its partition is idle): the next
+        run goes where the partitioner says. While the partition's last batch is under way, the next one fills."""
+        self.run = None
+        self.partitioner.new_batch(self.count)
+        return self.queues[self.partitioner.for_keyless(self.count)]
+
+
+class Span(NamedTuple):
+    """`length` records of a batch, from `start` on."""
+
+    batch: Batch
+    start: int
+    length: int

@@ -1,0 +1,90 @@
+"""What `send_many` gives back: the outcome of each record, made when somebody looks at it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, TypeAlias, overload
+
+from flyq.client.producer.queues import Span
+from flyq.client.records import RecordMetadata
+from flyq.model.errors import FlyqError
+
+SendResult: TypeAlias = RecordMetadata | FlyqError
+Part: TypeAlias = tuple[Sequence[int], list[Span] | FlyqError]
+"""Places of some records in the list that was sent, with the batches that they went into or why they did not."""
+
+
+class SendResults(Sequence[SendResult]):
+    """For each record, in order, its `RecordMetadata` or the error that it met; equal to a list of the same. The
+    batches that it stands for are done."""
+
+    __slots__ = ("_all", "_count", "_parts")
+
+    def __init__(self, count: int, parts: list[Part]) -> None:
+        self._count = count
+        self._parts = parts
+        self._all: list[SendResult] | None = None
+
+    @property
+    def first_error(self) -> FlyqError | None:
+        """What the first record met that was not acknowledged; None = all were. It looks at no record that was."""
+        failed = [(places[0], outcome) for places, outcome in self._parts if isinstance(outcome, FlyqError)]
+        for places, outcome in self._parts:
+            if isinstance(outcome, list):
+                at = 0
+                for span in outcome:
+                    # The records of a batch share one outcome, unless the batch was replaced.
+                    for index in range(span.length if span.batch.moved else 1):
+                        if (error := span.batch.failure(span.start + index)) is not None:
+                            failed.append((places[at + index], error))
+                            break
+                    at += span.length
+        return min(failed, key=lambda entry: entry[0])[1] if failed else None
+
+    def _list(self) -> list[SendResult]:
+        if self._all is None:
+            results: list[Any] = [None] * self._count
+            for places, outcome in self._parts:
+                some = [outcome] * len(places) if isinstance(outcome, FlyqError) else _of_spans(outcome)
+                if isinstance(places, range):
+                    results[places.start : places.stop] = some
+                else:
+                    for place, result in zip(places, some, strict=True):
+                        results[place] = result
+            self._all = results
+        return self._all
+
+    def __len__(self) -> int:
+        return self._count
+
+    @overload
+    def __getitem__(self, at: int) -> SendResult: ...
+    @overload
+    def __getitem__(self, at: slice) -> list[SendResult]: ...
+    def __getitem__(self, at: int | slice) -> SendResult | list[SendResult]:
+        if self._all is None and isinstance(at, int) and len(self._parts) == 1:
+            spans = self._parts[0][1]
+            if isinstance(spans, list):  # as for most lists: one look needs no others
+                left = range(self._count)[at]
+                for batch, start, length in spans:
+                    if left < length:
+                        return batch.results(start + left, 1)[0]
+                    left -= length
+        return self._list()[at]
+
+    def __iter__(self) -> Iterator[SendResult]:
+        return iter(self._list())
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, (SendResults, list)) and self._list() == list(other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return repr(self._list())
+
+
+def _of_spans(spans: list[Span]) -> list[SendResult]:
+    if len(spans) == 1:
+        return spans[0].batch.results(spans[0].start, spans[0].length)
+    return [result for span in spans for result in span.batch.results(span.start, span.length)]

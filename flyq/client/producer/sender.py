@@ -1,0 +1,350 @@
+"""Takes what an `Accumulator` has ready to the leaders of its partitions, and what they answer back to it.
+
+What is done about leaders that fail is in `failover`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.metadata import PartitionView
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import Batch
+from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_copies
+from flyq.client.producer.failover import Failover, Outstanding
+from flyq.client.producer.identity import IdentitySource
+from flyq.client.producer.in_flight import Road, hold
+from flyq.client.producer.queues import PartitionQueue
+from flyq.client.producer.topics import Topics
+from flyq.client.settings import ProducerSettings
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import (
+    ClientClosed,
+    ConnectionLost,
+    FlyqError,
+    MetadataError,
+    NotLeader,
+    RecordTooLarge,
+    UnknownPartition,
+    UnknownTopic,
+    error_from_code,
+)
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.protocol import apis
+from flyq.protocol.messages.core import Message, ProducePartition, ProduceRequest, ProduceResponse
+
+_GRACE = 1.0
+"""Seconds that the client waits longer than it lets the broker wait."""
+_NEVER = float("inf")
+
+
+class Sender:
+    """The sending half of a producer. `due` is when `_pump` is set to run. `on_done` is called after batches ended."""
+
+    def __init__(
+        self, cluster: Cluster, machine: Accumulator, settings: ProducerSettings, on_done: Callable[[], None]
+    ) -> None:
+        self.topics = Topics(cluster, machine, settings.partitioner, lambda: self.arm(0.0))
+        self.due = _NEVER
+        self._cluster = cluster
+        self._machine = machine
+        self._acks = settings.acks_number
+        self._max_in_flight = settings.max_in_flight
+        self._max_request = settings.max_request_bytes
+        self._timeout_ms = cluster.settings.request_timeout_ms
+        self._on_done = on_done
+        sequencer = machine.sequencer
+        self._identity = IdentitySource(cluster, sequencer, self._identified) if sequencer is not None else None
+        self._failover = Failover(cluster.watch, machine, self._report, self._go_on)
+        self._roads: dict[int, Road] = {}
+        self._requests = self._failover.requests
+        self._loop = asyncio.get_running_loop()
+        self._handle: asyncio.Handle | None = None
+        self._stopped = False
+        cluster.on_replaced.add(self._cluster_replaced)
+
+    # -- when ---------------------------------------------------------------------------------------------
+
+    def arm(self, at: float) -> None:
+        """Let `_pump` run at `at` at the latest. A timer that is set for an earlier time stays: it costs one look."""
+        if at >= self.due or self._stopped:
+            return
+        if self._handle is not None:
+            self._handle.cancel()
+        self.due = at
+        if at <= self._loop.time():
+            self._handle = self._loop.call_soon(self._fired)
+        else:
+            self._handle = self._loop.call_at(at, self._fired)
+
+    def _fired(self) -> None:
+        """The timer is used up, also when the loop has rounded it to a moment before its time."""
+        self._handle = None
+        self.due = _NEVER
+        self._pump()
+
+    def pump_if_due(self) -> None:
+        """Send at once what is to be sent now, without a turn of the loop."""
+        if self._machine.wake_at <= self._loop.time() and not self._stopped:
+            self._pump()
+
+    def stop(self, error: FlyqError) -> None:
+        """Send nothing more; all that is not done fails."""
+        self._stopped = True
+        self._cluster.on_replaced.discard(self._cluster_replaced)
+        self.topics.stop()
+        self._failover.stop()
+        if self._identity is not None:
+            self._identity.stop()
+        if self._handle is not None:
+            self._handle.cancel()
+        self.due = _NEVER
+        self._report(self._machine.abandon(error))
+        self._on_done()
+
+    def _pump(self) -> None:
+        now = self._loop.time()
+        if self.due <= now:  # a timer for later stays, see `arm`
+            if self._handle is not None:
+                self._handle.cancel()
+                self._handle = None
+            self.due = _NEVER
+        self._abort_late(now)
+        if self._failover.suspect(now):
+            self._let_go()
+        if self._machine.recreated:
+            self._report(self._machine.reroute())
+            self._on_done()
+        if late := self._machine.expire(now):
+            self._report(late)
+            self._on_done()
+        if self._identity is not None and self._machine.lacks_identity:
+            self._identity.fetch_soon()
+        for broker_id, queues in self._by_leader(now).items():
+            self._send(broker_id, queues, now)
+        self._machine.wake_at = self._machine.next_wakeup()
+        deadline = min((min(r.deadline, r.suspect_at) for r in self._requests), default=_NEVER)
+        self.arm(min(self._machine.wake_at, deadline))
+
+    def _go_on(self) -> None:
+        """There are newer leaders."""
+        self._let_go()
+        self._on_done()
+        self._pump()
+
+    def _let_go(self) -> None:
+        """What waits behind requests that may never be answered looks for its way again."""
+        for road in self._roads.values():
+            road.go_on()
+
+    def _identified(self, error: FlyqError | None) -> None:
+        """There is an identity to number batches with, or none to be had."""
+        if self._stopped:
+            return
+        if error is not None:
+            self._report(self._machine.refuse(error))
+            self._on_done()
+        self._pump()
+
+    def _cluster_replaced(self, error: FlyqError) -> None:
+        self._report(self._machine.drop_waiting(error))
+        self._on_done()
+
+    def _abort_late(self, now: float) -> None:
+        """A connection that leaves a request without an answer for that long is not trusted with more."""
+        for request in [r for r in self._requests if r.deadline <= now]:
+            request.connection.abort()
+            # the connection's end is told in the next turn of the loop; until then the request is not looked at
+            del self._requests[request]
+
+    # -- where --------------------------------------------------------------------------------------------
+
+    def _by_leader(self, now: float) -> dict[int, list[PartitionQueue]]:
+        """The ready queues by the broker that leads them; the others are put off."""
+        found: dict[int, list[PartitionQueue]] = {}
+        for queue in self._machine.ready(now):
+            view = self._leadership(queue)
+            if view is None:
+                continue
+            if view.leader is None:
+                error = NotLeader(queue.topic.view.no_leader(queue.partition))
+                self._machine.postpone(queue, error, now)
+                self._failover.seek(queue, None, view.leader_epoch, error)
+            else:
+                found.setdefault(view.leader, []).append(queue)
+        return found
+
+    def _leadership(self, queue: PartitionQueue) -> PartitionView | None:
+        """Of a queue's partition; None = there is no such partition (any more) and its records have failed."""
+        topic = queue.topic
+        view = self._cluster.cache.topics.get(topic.name)
+        if view is None:
+            error = self._cluster.cache.errors.get(topic.name)
+            self.topics.close(topic.name)
+            self._drop(queue, error or UnknownTopic(f"the topic {topic.name!r} is gone"))
+            return None
+        if view is not topic.view:
+            self._machine.update(topic, view)
+        if queue.partition >= len(view.partitions):
+            self._drop(queue, UnknownPartition(f"{topic.name} has no partition {queue.partition} any more"))
+            return None
+        return view.partitions[queue.partition]
+
+    def _drop(self, queue: PartitionQueue, error: FlyqError) -> None:
+        self._report(self._machine.drop_queue(queue, error))
+        self._on_done()
+
+    # -- send ---------------------------------------------------------------------------------------------
+
+    def _send(self, broker_id: int, queues: list[PartitionQueue], now: float) -> None:
+        connection = self._cluster.ready_connection(broker_id)
+        if connection is None:
+            self._open(broker_id, queues)
+            return
+        if connection.throttled_until > now:
+            for queue in queues:
+                queue.retry_at = connection.throttled_until
+            return
+        road = self._roads.setdefault(broker_id, Road())
+        at = 0
+        while at < len(queues):
+            if road.in_flight >= self._max_in_flight:
+                road.wait(queues[at:])
+                self._failover.crowded(queues[at:], broker_id)
+                return
+            at = self._send_one(road, connection, queues, at, now)
+
+    def _send_one(self, road: Road, connection: Connection, queues: list[PartitionQueue], at: int, now: float) -> int:
+        """One request with as many queues from `at` on as fit. Returns the first that is left."""
+        room = min(self._max_request, connection.hello.max_payload)
+        partitions: list[ProducePartition] = []
+        payload: list[Buffer] = []
+        taken: list[PartitionQueue] = []
+        epochs: list[int] = []
+        topics = self._cluster.cache.topics
+        while at < len(queues) and len(taken) < MAX_PARTITIONS_PER_REQUEST:
+            queue = queues[at]
+            queue.topic.used = True
+            if not taken and queue.batches and queue.batches[0].size > room:  # a large record gets its own request
+                room = min(queue.batches[0].size, connection.hello.max_payload)
+            batches = self._machine.take(queue, room, now)
+            if not batches:
+                if taken or not queue.batches:
+                    if queue.batches:
+                        break  # the next request has room for it
+                else:  # cannot be: `append` takes nothing that does not fit a request
+                    self._drop(queue, ClientClosed("a batch is larger than the broker takes"))
+                at += 1
+                continue
+            sealed = [batch.seal(0) for batch in batches]
+            size = sum(map(len, sealed))
+            view = topics[queue.topic.name]
+            epoch = view.partitions[queue.partition].leader_epoch
+            partitions.append(ProducePartition(view.topic_id, queue.partition, size, epoch))
+            payload += sealed
+            taken.append(queue)
+            epochs.append(epoch)
+            room -= size
+            at += 1
+        if taken:
+            suspect_at = now + self._cluster.watch.suspect_seconds
+            deadline = now + self._timeout_ms / 1000 + _GRACE
+            request = Outstanding(connection, taken, epochs, now, suspect_at, deadline)
+            self._start(road, request, ProduceRequest(partitions, self._acks, self._timeout_ms), payload)
+        return at
+
+    def _start(self, road: Road, request: Outstanding, message: ProduceRequest, payload: list[Buffer]) -> None:
+        connection = request.connection
+        answer = connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0)
+        road.in_flight += 1
+        if self._acks == 0:
+            drained = self._cluster.spawn(connection.drain(), "flyq-drain")
+            drained.add_done_callback(functools.partial(self._sent, road, request))
+            return
+        self._requests[request] = None
+        answer.add_done_callback(functools.partial(self._answered, road, request))
+
+    def _open(self, broker_id: int, queues: list[PartitionQueue]) -> None:
+        """Connect first. The queues come back when that has succeeded or failed."""
+        hold(queues)
+        self._failover.opening(queues, broker_id)
+        task = self._cluster.open_soon(broker_id)
+        task.add_done_callback(functools.partial(self._opened, broker_id, queues))
+
+    def _opened(self, broker_id: int, queues: list[PartitionQueue], task: asyncio.Task[Connection]) -> None:
+        if self._stopped:
+            return
+        error = None if task.cancelled() else task.exception()
+        now = self._loop.time()
+        for queue, epoch in self._failover.opened(queues, broker_id):
+            queue.retry_at = 0.0
+            if isinstance(error, FlyqError):
+                self._machine.postpone(queue, error, now)
+                self._failover.seek(queue, broker_id, epoch, error)
+        self._pump()
+
+    # -- answers ------------------------------------------------------------------------------------------
+
+    def _sent(self, road: Road, request: Outstanding, task: asyncio.Task[None]) -> None:
+        """acks=0: the socket has taken it all, or is gone."""
+        error = ClientClosed() if task.cancelled() else task.exception()
+        for _, queue, _ in request.waiting():
+            if error is None:
+                self._machine.succeeded(queue, -1)
+            else:  # what the socket had taken may have arrived, and trying again is not asked for
+                final = ConnectionLost(f"sent without acknowledgement, then: {error}", {"outcome": "unknown"})
+                now = self._loop.time()
+                self._report(self._machine.failed(queue, final, unknown=True, now=now, retry=False))
+        self._after(road)
+
+    def _answered(self, road: Road, request: Outstanding, answer: asyncio.Future[tuple[Message, memoryview]]) -> None:
+        self._requests.pop(request, None)
+        error = ConnectionLost("the call was given up") if answer.cancelled() else answer.exception()
+        if error is None:
+            response = answer.result()[0]
+            if isinstance(response, ProduceResponse) and len(response.partitions) == len(request.queues):
+                self._take_results(request, response)
+            else:
+                error = ConnectionLost("the broker's answer does not fit the request")
+        if error is not None:
+            self._take_failure(request, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
+        self._after(road)
+
+    def _take_results(self, request: Outstanding, response: ProduceResponse) -> None:
+        now = self._loop.time()
+        for at, queue, epoch in request.waiting():
+            result = response.partitions[at]
+            if not result.error:
+                self._failover.found(queue)
+                if self._identity is None:
+                    warn_of_copies(self._cluster.events, queue)
+                self._machine.succeeded(queue, result.base_offset, result.offsets)
+                continue
+            error = error_from_code(result.error, result.message, result.details)
+            if isinstance(error, MetadataError):
+                self._cluster.take_hint(queue.topic.name, queue.partition, error)
+            elif isinstance(error, RecordTooLarge) and not self._stopped:
+                self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes is another by now
+            self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
+            self._failover.seek(queue, request.broker, epoch, error)
+
+    def _take_failure(self, request: Outstanding, error: FlyqError) -> None:
+        """The whole request failed."""
+        now = self._loop.time()
+        for _, queue, epoch in request.waiting():
+            self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
+            self._failover.seek(queue, request.broker, epoch, error)
+
+    def _after(self, road: Road) -> None:
+        road.in_flight -= 1
+        road.go_on()
+        if not self._stopped:
+            self._on_done()
+            self._pump()
+
+    def _report(self, lost: list[Batch]) -> None:
+        report(self._cluster.events, lost)

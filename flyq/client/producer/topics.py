@@ -1,0 +1,164 @@
+"""The topics that a producer has written to, kept in step with their metadata.
+
+A topic has the same queues for as long as they are remembered, also while metadata does not name it (rights that are
+taken and given back): they know the next numbers of its partitions, and a partition that began at 0 again under the
+same identity would have its new records taken for copies of old ones, and lost (P3).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS, Partitioner
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.queues import TopicQueues
+from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
+
+_MANY = 1000
+"""Topics, from which on it is worth looking for some that can be forgotten."""
+_REFRESH_SECONDS = 1.0
+"""Interval between metadata requests for topics in use."""
+_PARTITIONS_PER_SECOND = 500
+"""With more partitions in use the interval grows, which bounds the load on the brokers."""
+_WAIT_SECONDS = 0.25
+"""How long records wait for new metadata before cached metadata is used."""
+_RECHECK_SECONDS = 2.0
+"""The same for a record that cached metadata refuses. It allows for trying several brokers."""
+
+
+class Topics:
+    """One per producer. Topics in `open` take records at once; the others must be looked up first.
+
+    Open topics are refreshed periodically. An unused one is closed instead, so an idle producer does not poll.
+    `on_recreated` is called when buffered records have to move to a recreated topic.
+    """
+
+    def __init__(
+        self, cluster: Cluster, machine: Accumulator, partitioner: str, on_recreated: Callable[[], None]
+    ) -> None:
+        self.open: dict[str, TopicQueues] = {}
+        self._cluster = cluster
+        self._machine = machine
+        self._partitioner = partitioner
+        self._on_recreated = on_recreated
+        self._all: dict[str, TopicQueues] = {}
+        self._look_at = _MANY
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._rechecks: dict[str, tuple[float, asyncio.Task[None]]] = {}
+        cluster.cache.listeners.add(self._changed)
+
+    def stop(self) -> None:
+        """Stop following metadata."""
+        self._cluster.cache.listeners.discard(self._changed)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def cached(self, name: str) -> TopicQueues | None:
+        """Return the queues of a topic that was used before and, according to cached metadata, still exists."""
+        return self._all.get(name) if name in self._cluster.cache.topics else None
+
+    async def look_up(self, name: str, timeout: float) -> TopicQueues:
+        """Return a topic's queues, with recent metadata. Raises as `Cluster.topic`, and for an unknown partitioner."""
+        if name in self._cluster.cache.topics and self._is_stale(name):
+            await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_WAIT_SECONDS, timeout / 2))
+        await self.wait_for_recheck(name, timeout / 2)
+        try:
+            async with asyncio.timeout(timeout + _WAIT_SECONDS):  # the error of a last attempt is more informative
+                view = await self._cluster.topic(name, timeout=timeout)
+        except TimeoutError:
+            raise DeliveryTimeout(
+                f"no metadata for topic {name} arrived within {timeout * 1000:.0f} ms; the records were not written",
+                {"outcome": "not written", "attempts": 0},
+            ) from None
+        queues = self._all.get(name)
+        if queues is None:
+            if len(self._all) >= self._look_at:
+                self._forget()
+            queues = self._all[name] = self._machine.topic(view, self._new_partitioner(view))
+        else:
+            self._update(queues, view)
+        return queues
+
+    def recheck(self, name: str) -> None:
+        """Refresh a topic before a record is refused. Refusals share a request, because there may be many."""
+        now = self._loop.time()
+        started, task = self._rechecks.get(name, (now, None))
+        if task is None or (task.done() and now - started >= _REFRESH_SECONDS):
+            self._rechecks[name] = (now, self._cluster.refresh_soon((name,)))
+
+    async def wait_for_recheck(self, name: str, timeout: float) -> None:
+        """Wait for a running `recheck`, unless it is overdue."""
+        started, task = self._rechecks.get(name, (0.0, None))
+        left = min(timeout, started + _RECHECK_SECONDS - self._loop.time())
+        if task is not None and not task.done() and left > 0:
+            await asyncio.wait([task], timeout=left)
+
+    def activate(self, queues: TopicQueues) -> None:
+        """Open a topic that was just looked up."""
+        self.open[queues.name] = queues
+        self._schedule()
+
+    def close(self, name: str) -> None:
+        """Make the topic's next record wait for a lookup."""
+        self.open.pop(name, None)
+
+    def _is_stale(self, name: str) -> bool:
+        fetched_at = self._cluster.cache.fetched_at.get(name)
+        return fetched_at is None or self._loop.time() - fetched_at >= _REFRESH_SECONDS / 2
+
+    def _schedule(self) -> None:
+        if self._timer is None and self.open:
+            scale = sum(queues.count for queues in self.open.values()) / _PARTITIONS_PER_SECOND
+            self._timer = self._loop.call_later(_REFRESH_SECONDS * max(1.0, scale), self._refresh)
+
+    def _refresh(self) -> None:
+        self._timer = None
+        for name, queues in list(self.open.items()):
+            if not queues.used and queues.is_idle:
+                self.close(name)
+            elif self._is_stale(name):
+                self._cluster.refresh_soon((name,))
+            queues.used = False
+        self._schedule()
+
+    def _changed(self, name: str) -> None:
+        queues, view = self._all.get(name), self._cluster.cache.topics.get(name)
+        if queues is None or view is None:
+            self.close(name)
+            return
+        try:
+            self._update(queues, view)
+        except FlyqError:  # unknown partitioner: the next lookup raises it again
+            self.close(name)
+
+    def _update(self, queues: TopicQueues, view: TopicView) -> None:
+        self._machine.update(queues, view)
+        if queues.retired:
+            self._on_recreated()
+        if not self._partitioner and view.partitioner != queues.partitioner_name:
+            queues.partitioner = self._new_partitioner(view)
+            queues.partitioner_name = view.partitioner
+
+    def _new_partitioner(self, view: TopicView) -> Partitioner:
+        name = self._partitioner or view.partitioner or DEFAULT_PARTITIONER
+        factory = PARTITIONERS.get(name)
+        try:
+            return factory(self._cluster.random)
+        except Exception as error:  # a custom partitioner may raise anything
+            raise UsageError(f"partitioner {name!r} cannot be created: {error!r}") from error
+
+    def _forget(self) -> None:
+        """Let go of idle topics that metadata does not name. They may come back: with new numbers then."""
+        known = self._cluster.cache.topics
+        gone = [name for name, queues in self._all.items() if name not in known and queues.is_idle]
+        for name in gone:
+            del self._all[name]
+            self._rechecks.pop(name, None)
+            self.open.pop(name, None)
+        if gone and self._machine.sequencer is not None:
+            self._machine.sequencer.forgot()
+        self._look_at = max(_MANY, 2 * len(self._all))

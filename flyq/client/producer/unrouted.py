@@ -1,0 +1,162 @@
+"""Holds a producer's records, in order, while the metadata of their topic is fetched."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeAlias
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
+from flyq.client.producer.delivery_errors import report
+from flyq.client.producer.queues import TopicQueues
+from flyq.client.producer.sender import Sender
+from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
+from flyq.records.builder import record_size
+from flyq.records.message import Message, own_headers
+
+
+class _Records:
+    """Consecutive records of one topic. Their deliveries refer to the placeholder until they are routed."""
+
+    __slots__ = ("placeholder", "records", "size")
+
+    def __init__(self, topic: str) -> None:
+        self.placeholder = Batch(topic, -1, 0.0, 0.0)
+        self.records: list[tuple[Delivery, Message, int | None]] = []
+        self.size = 0
+
+
+_Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
+
+
+class Unrouted:
+    """One per producer. `seconds` limits a topic lookup; `on_done` is called when buffer space may be free."""
+
+    def __init__(
+        self, cluster: Cluster, machine: Accumulator, sender: Sender, seconds: float, on_done: Callable[[], None]
+    ) -> None:
+        self._cluster = cluster
+        self._machine = machine
+        self._sender = sender
+        self._seconds = seconds
+        self._on_done = on_done
+        self._loop = asyncio.get_running_loop()
+        self._pending: dict[str, list[_Entry]] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._stopped: FlyqError | None = None
+
+    def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
+        """Take a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull`, `ClientClosed`."""
+        self._cluster.check_open()
+        size = record_size(message.key, message.value, message.headers) + EMPTY_SIZE
+        if size > self._machine.buffer_memory:
+            raise RecordTooLarge(f"a record of {size} bytes is larger than buffer_memory")
+        if not self._machine.has_room(size):
+            raise BufferFull("the buffer has no room while the topic is looked up; await room() or use send()")
+        entries = self._entries(topic)
+        last = entries[-1] if entries else None
+        if not isinstance(last, _Records):
+            last = _Records(topic)
+            entries.append(last)
+        if message.headers:
+            message = Message(message.value, message.key, own_headers(message.headers), message.timestamp)
+        queues = self._sender.topics.cached(topic)
+        if queues is not None and len(last.records) >= queues.count:
+            # Every partition has a header reserved. Further batches are at least half full on average.
+            size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
+        delivery = Delivery(last.placeholder, 0)
+        last.records.append((delivery, message, partition))
+        last.size += size
+        self._machine.buffered += size
+        return delivery
+
+    def queues(self, topic: str) -> asyncio.Future[TopicQueues | FlyqError]:
+        """Look up a topic. A task awaiting the result resumes after earlier records are routed, before later ones."""
+        future: asyncio.Future[TopicQueues | FlyqError] = self._loop.create_future()
+        self._entries(topic).append(future)
+        return future
+
+    def lookups(self) -> set[asyncio.Future[TopicQueues | FlyqError]]:
+        """Return a future per topic that is done when the records added so far are routed or have failed."""
+        return {self.queues(topic) for topic in self._pending}
+
+    def stop(self) -> None:
+        """Fail all waiting records, because the producer is closing."""
+        self._stopped = ClientClosed("the producer closed before the topic was known")
+        for topic, task in list(self._tasks.items()):
+            task.cancel()
+            self._finish(topic, self._stopped)
+
+    def _entries(self, topic: str) -> list[_Entry]:
+        if topic not in self._pending:
+            self._sender.topics.close(topic)  # later records must not overtake
+            self._pending[topic] = []
+            self._tasks[topic] = self._cluster.spawn(self._route(topic), f"flyq-route-{topic}")
+        return self._pending[topic]
+
+    async def _route(self, topic: str) -> None:
+        try:
+            queues = await self._sender.topics.look_up(topic, self._seconds)
+        except FlyqError as error:
+            self._finish(topic, error)
+            return
+        queues.users += 1
+        # Waiting tasks resume in the next loop iteration, so the records between them are scheduled likewise.
+        while not all(isinstance(entry, _Records) for entry in self._pending[topic]):
+            entries, self._pending[topic] = self._pending[topic], []
+            for entry in entries:
+                if isinstance(entry, _Records):
+                    self._loop.call_soon(self._release, entry, queues)
+                else:
+                    self._release(entry, queues)
+            await asyncio.sleep(0)
+        queues.users -= 1
+        self._sender.topics.activate(queues)
+        self._finish(topic, queues)
+
+    def _finish(self, topic: str, outcome: TopicQueues | FlyqError) -> None:
+        del self._tasks[topic]
+        for entry in self._pending.pop(topic):
+            self._release(entry, outcome)
+
+    def _release(self, entry: _Entry, outcome: TopicQueues | FlyqError) -> None:
+        outcome = self._stopped or outcome
+        if not isinstance(entry, _Records):
+            if not entry.done():
+                entry.set_result(outcome)
+            return
+        self._machine.buffered -= entry.size
+        if isinstance(outcome, FlyqError):
+            entry.placeholder.count = len(entry.records)
+            entry.placeholder.finish(-1, outcome)
+            report(self._cluster.events, [entry.placeholder])
+        else:
+            self._append(entry, outcome)
+        self._on_done()
+
+    def _append(self, entry: _Records, queues: TopicQueues) -> None:
+        now = self._loop.time()
+        failed: list[Batch] = []
+        # Accepted records must not fail with `BufferFull`, even if new metadata needs more batch headers.
+        credit = self._machine.buffered + EMPTY_SIZE * len(entry.records)
+        self._machine.buffered -= credit
+        for delivery, message, partition in entry.records:
+            stamp = message.timestamp or 0
+            try:
+                batch = self._machine.append(queues, message.key, message.value, message.headers, stamp, partition, now)
+                delivery._index = len(batch.values) - 1
+            except Exception as error:  # a custom partitioner may raise anything
+                reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
+                batch = Batch(queues.name, -1, now, now)
+                batch.count = 1
+                batch.finish(-1, reason)
+                failed.append(batch)
+            delivery._batch = batch
+        self._machine.buffered += credit
+        waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
+        for waiter in waiters:
+            waiter()
+        report(self._cluster.events, failed)
+        self._sender.arm(now)

@@ -1,0 +1,80 @@
+"""Questions of HTTP clients to the broker's pipeline, as any other request; and the same one to all brokers at once."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from typing import Any, TypeVar
+
+from aiohttp import web
+
+from flyq.gateway.upgrade import peer_of
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.messages import core as m
+from flyq.protocol.request import Handler, Reply, Request
+
+M = TypeVar("M", bound=m.Message)
+
+
+class Asking:
+    """Call it; what handlers raise comes through."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+
+    async def __call__(
+        self, request: web.Request, api: Api, message: m.Message, kind: type[M], *, broker: int | None = None
+    ) -> tuple[M, Buffer]:
+        """Answer and payload of a request of the newest version; `broker` None = this one, or whoever leads."""
+        asked = Request(api, api.max_version, 0, message, memoryview(b""), peer_of(request), broker=broker)
+        result: Any = self._handler(asked)
+        if inspect.isawaitable(result):
+            result = await result
+        if not isinstance(result, Reply) or not isinstance(result.message, kind):
+            raise FlyqError(f"{api.name} was not answered")
+        return result.message, b"".join(result.payload)
+
+    async def brokers(self, request: web.Request) -> list[int]:
+        """All that are registered, also those that are away."""
+        found, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
+        return sorted(broker.broker_id for broker in found.brokers)
+
+    async def each(
+        self, request: web.Request, api: Api, message: m.Message, kind: type[M], brokers: list[int] | None = None
+    ) -> dict[int, M | FlyqError]:
+        """What these brokers (None = all) say, side by side, or why they do not."""
+
+        async def one(broker: int) -> M | FlyqError:
+            try:
+                return (await self(request, api, message, kind, broker=broker))[0]
+            except FlyqError as error:
+                return error
+
+        wanted = await self.brokers(request) if brokers is None else brokers
+        return dict(zip(wanted, await asyncio.gather(*map(one, wanted)), strict=True))
+
+
+def broker_of(request: web.Request) -> int | None:
+    """`?broker=`: of whom the answer is to be."""
+    broker = request.query.get("broker")
+    if broker is None:
+        return None
+    return number(broker, "broker", 0, 2**31 - 1)
+
+
+def number(text: str, name: str, low: int, high: int) -> int:
+    """A whole number of a query. Raises `InvalidRequest`."""
+    if not (text.isascii() and text.isdigit() and len(text) < 20 and low <= int(text) <= high):
+        raise InvalidRequest(f"`{name}` is a number from {low} to {high}, not {text[:20]!r}")
+    return int(text)
+
+
+def partition_of(text: str, topic: str, count: int) -> int:
+    """One of the topic's `count` partitions, named in a query. Raises `InvalidRequest`, `UnknownPartition`."""
+    partition = number(text, "partition", 0, 2**31 - 1)
+    if partition >= count:
+        raise UnknownPartition(f"topic {topic!r} has the partitions 0 to {count - 1}, not {partition}")
+    return partition

@@ -1,0 +1,38 @@
+"""Quotas of HTTP clients: who has used up his is answered 429, with the seconds to wait in `Retry-After`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+
+from aiohttp import web
+
+from flyq.gateway.responses import error_answer
+from flyq.gateway.upgrade import peer_of
+from flyq.model.errors import BrokerBusy
+from flyq.net.registry import ConnectionRegistry
+
+FREE = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
+"""Those who look whether the broker lives must hear it, and the frame protocol counts for itself."""
+
+
+async def metered(
+    registry: ConnectionRegistry, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+) -> web.StreamResponse:
+    """What `handler` answers, counted."""
+    meter = registry.meter
+    if meter is None or request.path in FREE:
+        return await handler(request)
+    clock = asyncio.get_running_loop().time
+    payer = meter.payer(peer_of(request))
+    if (wait := payer.wait(clock())) > 0:
+        seconds = math.ceil(wait)
+        answer = error_answer(BrokerBusy(f"more was asked than the quota allows; ask again in {seconds} s"), 429)
+        answer.headers["Retry-After"] = str(seconds)
+        return answer
+    payer.received(len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock())
+    response = await handler(request)
+    if isinstance(response, web.Response) and isinstance(response.body, bytes):
+        payer.sent(len(response.body), clock())
+    return response

@@ -1,0 +1,77 @@
+"""JSON answers, and FlyQ's errors as HTTP statuses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from flyq.model import errors
+from flyq.model.errors import FlyqError
+from flyq.protocol.messages.core import Message
+
+_encode = msgspec.json.Encoder(order=None).encode
+
+_HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+
+_STATUS: dict[type[FlyqError], int] = {
+    errors.UnknownTopic: 404,
+    errors.UnknownTopicId: 404,
+    errors.UnknownPartition: 404,
+    errors.UnknownApi: 404,
+    errors.UnknownGroup: 404,
+    errors.UnknownBroker: 404,
+    errors.UnknownIndex: 404,
+    errors.InvalidName: 400,
+    errors.InvalidRequest: 400,
+    errors.InvalidConfig: 400,
+    errors.MalformedFrame: 400,
+    errors.NotUpgraded: 426,
+    errors.NotAuthorized: 403,
+    errors.AuthenticationFailed: 401,
+    errors.OffsetOutOfRange: 416,
+    errors.RequestTimedOut: 504,
+}
+
+
+def json_answer(body: Any, status: int = 200) -> web.Response:
+    """`body` (plain values or message structs) as JSON."""
+    return web.Response(body=_encode(body) + b"\n", status=status, content_type="application/json", headers=_HEADERS)
+
+
+def error_body(error: FlyqError) -> dict[str, Any]:
+    """The one form of errors over HTTP."""
+    return {
+        "error": {
+            "code": error.code,
+            "name": type(error).__name__,
+            "message": error.message,
+            "retriable": error.retriable,
+            "details": error.details,
+        }
+    }
+
+
+def error_answer(error: FlyqError, status: int | None = None) -> web.Response:
+    """An error; its status says to plain HTTP tools what kind it is."""
+    if status is None:
+        status = _STATUS.get(type(error), 503 if error.retriable else 500)
+    return json_answer(error_body(error), status)
+
+
+def whole(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:
+    """All fields of a message, those at their default too: a reader of JSON should not have to know the defaults."""
+    found: dict[str, Any] = {}
+    for field in message.__struct_fields__:
+        if field in without:
+            continue
+        value = getattr(message, field)
+        if isinstance(value, Message):
+            value = whole(value)
+        elif isinstance(value, list):
+            value = [whole(item) if isinstance(item, Message) else item for item in value]
+        elif isinstance(value, dict):
+            value = {k: whole(v) if isinstance(v, Message) else v for k, v in value.items()}
+        found[field] = value
+    return found

@@ -1,0 +1,158 @@
+"""The whole cluster from any of its brokers: why it needs attention, what each broker says of itself, and what the last
+minutes were like. Brokers that do not answer are told as such, and keep nobody waiting for long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+from aiohttp import web
+
+from flyq.gateway.dispatcher import Asking, number
+from flyq.gateway.responses import error_body, json_answer, whole
+from flyq.model import reasons as codes
+from flyq.model.errors import FlyqError
+from flyq.model.reasons import runbook
+from flyq.protocol import apis
+from flyq.protocol.messages import broker as b
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages import history as h
+
+MOST_REASONS = 200
+"""Told one by one; all are counted."""
+MOST_EVENTS = 1_000
+_DAY_SECONDS = 86_400
+
+
+class RestCluster:
+    """The handlers of `/v1/cluster...`, `/v1/history` and `/v1/activity`."""
+
+    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
+        self._ask = ask
+        self._wall_ms = wall_ms
+
+    def routes(self) -> list[web.RouteDef]:
+        """All of them."""
+        return [
+            web.get("/v1/cluster", self.cluster),
+            web.get("/v1/cluster/health", self.health),
+            web.get("/v1/cluster/brokers", self.brokers),
+            web.get("/v1/history", self.history),
+            web.get("/v1/activity", self.activity),
+        ]
+
+    async def _cluster(self, request: web.Request) -> c.DescribeClusterResponse:
+        message = c.DescribeClusterRequest()
+        return (await self._ask(request, apis.DESCRIBE_CLUSTER, message, c.DescribeClusterResponse))[0]
+
+    async def cluster(self, request: web.Request) -> web.Response:
+        """Who leads, which brokers live and what they hold, and how many partitions are unhealthy."""
+        return json_answer(whole(await self._cluster(request)))
+
+    async def health(self, request: web.Request) -> web.Response:
+        """Everything that is not as it should be, as `flyq admin cluster health` tells it."""
+        cluster = await self._cluster(request)
+        ids = [broker.broker_id for broker in cluster.brokers]
+        told, led = await asyncio.gather(
+            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse, ids),
+            asyncio.gather(*(self._unhealthy(request, broker) for broker in ids)),
+        )
+        found: list[tuple[str, str, str]] = []
+        if cluster.controller is None:
+            why = "no broker leads the metadata: nothing can be changed, no leader can be elected"
+            found.append(("cluster", codes.NO_CONTROLLER, why))
+        found += _of_brokers(cluster, told)
+        if cluster.leaderless or cluster.under_replicated or cluster.under_min_isr:
+            led.insert(0, await self._unhealthy(request, None))
+        states = {(state.topic, state.partition): state for some in led for state in some}
+        for (topic, partition), state in sorted(states.items()):
+            found += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
+        reasons = [
+            {"what": what, "code": code, "reason": reason, "runbook": runbook(code)}
+            for what, code, reason in found[:MOST_REASONS]
+        ]
+        counts = Counter(code for _, code, _ in found)
+        return json_answer({"healthy": not found, "reasons": reasons, "counts": dict(counts)})
+
+    async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
+        """Those that `leader` leads, if it answers; None = all, as far as this broker's metadata tells."""
+        message = c.DescribePartitionsRequest(led_only=leader is not None, unhealthy_only=True)
+        found: list[c.PartitionDescription] = []
+        while True:
+            try:
+                page, _ = await self._ask(
+                    request, apis.DESCRIBE_PARTITIONS, message, c.DescribePartitionsResponse, broker=leader
+                )
+            except FlyqError:
+                return found
+            found += page.partitions
+            if page.next_page is None:
+                return found
+            message.after = page.next_page
+
+    async def brokers(self, request: web.Request) -> web.Response:
+        """Each broker as metadata has it, with what it says of its process and of Raft, or why it does not answer."""
+        cluster = await self._cluster(request)
+        ids = [broker.broker_id for broker in cluster.brokers]
+        told, nodes = await asyncio.gather(
+            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse, ids),
+            self._ask.each(request, apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse, ids),
+        )
+        rows = [
+            {**whole(broker), "about": _or_error(told[broker.broker_id]), "raft": _or_error(nodes[broker.broker_id])}
+            for broker in cluster.brokers
+        ]
+        return json_answer({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
+
+    async def _history(self, request: web.Request, **wanted: bool) -> dict[int, h.DescribeHistoryResponse]:
+        since = 0
+        if "last" in request.query:
+            since = max(0, self._wall_ms() - 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS))
+        message = h.DescribeHistoryRequest(since, **wanted)
+        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message, h.DescribeHistoryResponse)
+        return {broker: answer for broker, answer in told.items() if not isinstance(answer, FlyqError)}
+
+    async def history(self, request: web.Request) -> web.Response:
+        """Numbers of the last quarter of an hour, of each broker that answers; `?last=` seconds."""
+        told = await self._history(request, events=False)
+        brokers = [
+            {"broker_id": broker, "samples": [whole(one) for one in answer.samples]} for broker, answer in told.items()
+        ]
+        sample_ms = max((answer.sample_ms for answer in told.values()), default=0)
+        return json_answer({"sample_ms": sample_ms, "brokers": brokers})
+
+    async def activity(self, request: web.Request) -> web.Response:
+        """What happened lately, the newest first; what every broker knows is told once. `?last=` seconds,
+        `?limit=`."""
+        limit = number(request.query.get("limit", "200"), "limit", 1, MOST_EVENTS)
+        told = await self._history(request, samples=False)
+        rows: dict[Any, dict[str, Any]] = {}
+        for broker, answer in told.items():
+            for at, event in enumerate(answer.events):
+                key = (event.index, event.text) if event.index else (broker, at, "")
+                rows.setdefault(key, {**whole(event), "broker_id": None if event.index else broker})
+        events = sorted(rows.values(), key=lambda row: -row["at_ms"])
+        return json_answer({"events": events[:limit]})
+
+
+def _of_brokers(
+    cluster: c.DescribeClusterResponse, told: dict[int, b.DescribeBrokerResponse | FlyqError]
+) -> list[tuple[str, str, str]]:
+    found = []
+    for broker in cluster.brokers:
+        name, answer = f"broker {broker.broker_id}", told[broker.broker_id]
+        if broker.fenced:
+            why = "it is fenced: its heartbeats do not arrive, it leads nothing"
+            found.append((name, codes.BROKER_FENCED, why))
+        if isinstance(answer, FlyqError):
+            found.append((name, codes.BROKER_UNREACHABLE, answer.message))
+        else:
+            found += [(name, reason.code, reason.text) for reason in answer.reasons]
+    return found
+
+
+def _or_error(answer: b.DescribeBrokerResponse | c.DescribeRaftResponse | FlyqError) -> dict[str, Any]:
+    return error_body(answer) if isinstance(answer, FlyqError) else whole(answer)

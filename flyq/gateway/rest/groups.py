@@ -1,0 +1,210 @@
+"""Read-only REST of consumer groups: `/v1/groups`, `/v1/groups/{id}`; lag as the leaders of the partitions tell it,
+whom this broker asks. Ids are bytes of any kind: percent-encoded in paths, as text in answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote, unquote_to_bytes
+
+from aiohttp import web
+
+from flyq.broker.groups.lag import MOST_HOLES
+from flyq.broker.monitoring.history import together
+from flyq.gateway.dispatcher import Asking
+from flyq.gateway.responses import json_answer
+from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
+from flyq.model.limits import MAX_GROUP_ID
+from flyq.model.names import group_text
+from flyq.protocol import apis
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import history as h
+from flyq.protocol.messages import offset as o
+from flyq.protocol.messages.history import GroupTrend
+from flyq.records.first import first_timestamp
+
+AT_ONCE = 16
+"""Look-ups of one answer side by side: each may hold a batch."""
+
+
+class RestGroups:
+    """The handlers of `/v1/groups...`."""
+
+    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
+        self._ask = ask
+        self._wall_ms = wall_ms
+
+    def routes(self) -> list[web.RouteDef]:
+        """All of them."""
+        return [web.get("/v1/groups", self.groups), web.get("/v1/groups/{group:[^/]+}", self.group)]
+
+    async def groups(self, request: web.Request) -> web.Response:
+        """Groups in the order of their ids, a page of them; `?lag=1`: how far they are behind, and were."""
+        message = o.ListGroupsRequest(_after(request))
+        found, _ = await self._ask(request, apis.LIST_GROUPS, message, o.ListGroupsResponse)
+        groups: list[dict[str, Any]] = [
+            {
+                **_named(listing.group),
+                "state": listing.state,
+                "members": listing.members,
+                "partitions": listing.partitions,
+                "coordinator": _broker(listing.coordinator),
+            }
+            for listing in found.groups
+        ]
+        if request.query.get("lag") in ("1", "true"):
+            behind, _ = await self._behind(request)
+            for row, listing in zip(groups, found.groups, strict=True):
+                one = behind.get(listing.group, GroupTrend(listing.group))
+                known = one.partitions >= listing.partitions
+                row["lag"] = one.lag if known else None
+                row["lag_seconds"] = max(0, one.lag_ms) / 1000 if known else None
+                row["trend"] = one.trend if known else []
+        return json_answer({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
+
+    async def group(self, request: web.Request) -> web.Response:
+        """Members with what is assigned to them, committed offsets with their lag."""
+        group_id = _checked(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 1)[1]))
+        message = o.DescribeGroupsRequest([group_id])
+        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message, o.DescribeGroupsResponse)
+        info = found.groups[0]
+        if info.error:
+            raise error_from_code(info.error, info.message, info.details)
+        names = await self._names(request)
+        offsets = await self._offsets(request, info.offsets, names)
+        known = all(row["lag"] is not None for row in offsets)
+        behind, trend_ms = await self._behind(request)
+        one = behind.get(group_id, GroupTrend(group_id))
+        return json_answer(
+            {
+                **_named(group_id),
+                "state": info.state,
+                "coordinator": _broker(info.coordinator),
+                "leader_epoch": info.leader_epoch,
+                "configs": info.configs,
+                "members": [_member(member, names) for member in info.members],
+                "offsets": offsets,
+                "lag": sum(row["lag"] for row in offsets) if known else None,
+                "lag_seconds": max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0) if known else None,
+                "trend": one.trend if one.partitions >= len(offsets) else [],
+                "trend_ms": trend_ms,
+            }
+        )
+
+    async def _behind(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
+        """How far groups are behind in the partitions whose leaders answer, and the ms between two numbers of a trend.
+        Whoever has committed in more partitions than that is not known to be anywhere."""
+        message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
+        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message, h.DescribeHistoryResponse)
+        answers = [answer for answer in told.values() if not isinstance(answer, FlyqError)]
+        found: dict[bytes, GroupTrend] = {}
+        for one in (one for answer in answers for one in answer.groups):
+            whole = found.setdefault(one.group, GroupTrend(one.group))
+            whole.partitions += one.partitions
+            whole.lag += one.lag
+            whole.lag_ms = max(whole.lag_ms, one.lag_ms)
+            whole.trend = together(whole.trend, one.trend)
+        return found, max((answer.trend_ms for answer in answers), default=0)
+
+    async def _names(self, request: web.Request) -> dict[int, str]:
+        names: dict[int, str] = {}
+        message = m.MetadataRequest()
+        while True:
+            found, _ = await self._ask(request, apis.METADATA, message, m.MetadataResponse)
+            names.update((topic.topic_id, topic.name) for topic in found.topics)
+            if not found.next_page:
+                return names
+            message = m.MetadataRequest(after=found.next_page)
+
+    async def _offsets(
+        self, request: web.Request, offsets: list[o.CommittedPartition], names: dict[int, str]
+    ) -> list[dict[str, Any]]:
+        gate = asyncio.Semaphore(AT_ONCE)
+
+        async def one(entry: o.CommittedPartition) -> dict[str, Any]:
+            async with gate:
+                lag, seconds, why = await self._lag(request, entry)
+            row = {
+                "topic": names.get(entry.topic_id),
+                "topic_id": entry.topic_id,
+                "partition": entry.partition,
+                "offset": entry.offset,
+                "leader_epoch": entry.leader_epoch,
+                "metadata": entry.metadata.decode(errors="backslashreplace"),
+                "time_ms": entry.time_ms,
+                "lag": lag,
+                "lag_seconds": seconds,
+            }
+            return row | {"reason": why} if why else row
+
+        return list(await asyncio.gather(*map(one, offsets)))
+
+    async def _lag(self, request: web.Request, entry: o.CommittedPartition) -> tuple[int | None, float | None, str]:
+        """(records, seconds, why something is not known)."""
+        offset, lag = entry.offset, None
+        for _ in range(MOST_HOLES):
+            wanted = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
+            found, data = await self._ask(request, apis.FETCH, m.FetchRequest([wanted], 0), m.FetchResponse)
+            result = found.partitions[0]
+            if result.error == OffsetOutOfRange.code:
+                details = result.details or {}
+                start, end = int(details.get("start", 0)), int(details.get("end", 0))
+                if offset >= start:
+                    return 0, 0.0, ""
+                offset, lag = start, max(0, end - start)
+                continue
+            if result.error:
+                return lag, None, result.message
+            if lag is None:
+                lag = max(0, result.high_watermark - offset)
+            if not len(data):
+                return lag, 0.0 if not lag else None, ""
+            try:
+                written, offset = first_timestamp(data, offset)
+            except CorruptBatch as error:
+                return lag, None, error.message
+            if written is not None:
+                return lag, max(0.0, (self._wall_ms() - written) / 1000), ""
+            if offset >= result.high_watermark:
+                return 0, 0.0, ""  # compaction has removed all the rest
+        return lag, None, "too many batches without records behind the committed offset"
+
+
+def _named(group: bytes) -> dict[str, str]:
+    return {"group": group_text(group), "path": f"/v1/groups/{quote(group, '')}"}
+
+
+def _broker(number: int) -> int | None:
+    return None if number < 0 else number
+
+
+def _member(member: o.MemberInfo, names: dict[int, str]) -> dict[str, Any]:
+    return {
+        "member": member.member.hex(),
+        "epoch": member.epoch,
+        "client_id": member.client_id,
+        "host": member.host,
+        "instance": None if member.instance is None else group_text(member.instance),
+        "away": member.away,
+        "topics": member.topics,
+        "assigned": [
+            {"topic": names.get(topic_id), "topic_id": topic_id, "partition": number}
+            for topic_id, number in member.assigned
+        ],
+    }
+
+
+def _after(request: web.Request) -> bytes:
+    for part in request.rel_url.raw_query_string.split("&"):
+        name, _, value = part.partition("=")
+        if name == "after" and value:
+            return _checked(unquote_to_bytes(value))
+    return b""
+
+
+def _checked(group: bytes) -> bytes:
+    if not 1 <= len(group) <= MAX_GROUP_ID:
+        raise InvalidRequest(f"the id of a group has 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
+    return group

@@ -1,0 +1,198 @@
+"""`GET /v1/topics/{name}/records`: a page of records from an offset or a time, in either direction, of one partition or
+several by their times; bounded in number, bytes and time. Logs are read by ordinary fetches, which go to their leaders.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from aiohttp import web
+
+from flyq.gateway.dispatcher import Asking, number, partition_of
+from flyq.gateway.responses import json_answer
+from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import InvalidRequest, UsageError, error_from_code
+from flyq.model.limits import KIB, MIB
+from flyq.model.times import parse_time_ms
+from flyq.protocol import apis
+from flyq.protocol.messages import core as m
+
+MOST_RECORDS = 500
+MOST_PARTITIONS = 64
+MOST_BYTES = MIB
+"""Of one key or value; what is longer is cut, and its size told."""
+_SECONDS = 1.5
+"""Then the page is given as it is: a filter may find nothing in a long log."""
+_AT_ONCE = 2
+"""Partitions that are read side by side, of all requests: each may hold a decompressed batch, and a page."""
+_READ_BYTES = 256 * KIB
+_TIME = 2**53
+
+
+class _Place(NamedTuple):
+    """A partition, where what can be read of it begins and ends, and where to begin."""
+
+    topic_id: int
+    partition: int
+    low: int
+    high: int
+    at: int
+
+
+class RestRecords:
+    """The handler is `records`."""
+
+    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
+        self._ask = ask
+        self._wall_ms = wall_ms
+        self._gate = asyncio.Semaphore(_AT_ONCE)
+
+    def routes(self) -> list[web.RouteDef]:
+        """The only one."""
+        return [web.get("/v1/topics/{name}/records", self.records)]
+
+    async def records(self, request: web.Request) -> web.Response:
+        """`?from=start|end|OFFSET|@MS[&backwards=1][&partition=N,N][&limit=][&cut=][&key=][&header=NAME=VALUE][&value=]`,
+        then `&cursor=` of the answer before in place of `from`. Backwards: the newest first, below `from`."""
+        query = request.query
+        limit = number(query.get("limit", "50"), "limit", 1, MOST_RECORDS)
+        cut = number(query.get("cut", str(MOST_BYTES)), "cut", 0, MOST_BYTES)
+        wanted = Wanted(limit, cut, Filter.of(query))
+        backwards = query.get("backwards") in ("1", "true")
+        places = await self._places(request, query.get("from", "end" if backwards else "start"))
+        until = asyncio.get_running_loop().time() + _SECONDS
+        walk = self._backwards if backwards else self._forwards
+        pages = await asyncio.gather(*(walk(request, place, wanted, until) for place in places))
+        records, following = _merged(places, pages, limit, backwards)
+        name = request.match_info["name"]
+        return json_answer(
+            {
+                "topic": name,
+                "partitions": [
+                    {"partition": place.partition, "low": place.low, "high": place.high} for place in places
+                ],
+                "records": [{"topic": name, **record} for record in records],
+                "cursor": ",".join(f"{place.partition}:{at}" for place, at in zip(places, following, strict=True)),
+                "more": any(
+                    at > place.low if backwards else at < place.high
+                    for place, at in zip(places, following, strict=True)
+                ),
+            }
+        )
+
+    async def _forwards(self, request: web.Request, place: _Place, wanted: Wanted, until: float) -> Page:
+        page = Page([], place.at, 0)
+        loop = asyncio.get_running_loop()
+        async with self._gate:
+            while page.next < place.high and not page.is_full(wanted) and loop.time() < until:
+                data = await self._fetch(request, place, page.next)
+                if not len(data):
+                    break
+                page = await asyncio.to_thread(take, data, page, wanted, place.high)
+        return page
+
+    async def _backwards(self, request: web.Request, place: _Place, wanted: Wanted, until: float) -> Page:
+        page = Page([], place.at, 0)
+        loop = asyncio.get_running_loop()
+        async with self._gate:
+            while page.next > place.low and not page.is_full(wanted) and loop.time() < until:
+                data = await self._fetch(request, place, page.next, backwards=True)
+                if not len(data):
+                    break
+                page = await asyncio.to_thread(take_before, data, page, wanted, place.low)
+        return page
+
+    async def _fetch(self, request: web.Request, place: _Place, offset: int, *, backwards: bool = False) -> Buffer:
+        part = m.FetchPartition(place.topic_id, place.partition, offset, _READ_BYTES)
+        fetch = m.FetchRequest([part], 0, backwards=backwards)
+        found, data = await self._ask(request, apis.FETCH, fetch, m.FetchResponse)
+        result = found.partitions[0]
+        if result.error:
+            raise error_from_code(result.error, result.message, result.details)
+        return data
+
+    async def _places(self, request: web.Request, start: str) -> list[_Place]:
+        """The partitions that are asked for, and the offset that `start` means in each."""
+        name = request.match_info["name"][:255]
+        found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]), m.MetadataResponse)
+        topic = found.topics[0]
+        if topic.error:
+            raise error_from_code(topic.error, topic.message, topic.details)
+        cursor = _cursor(request.query.get("cursor", ""), len(topic.partitions))
+        chosen = [*cursor] or _partitions(request.query.get("partition", ""), name, len(topic.partitions))
+        questions = [m.AT_EARLIEST, m.AT_LATEST]
+        if start.startswith("@"):
+            questions.append(_time(start[1:], self._wall_ms()))
+        message = m.ListOffsetsRequest([m.OffsetQuery(topic.topic_id, p, at) for p in chosen for at in questions])
+        offsets, _ = await self._ask(request, apis.LIST_OFFSETS, message, m.ListOffsetsResponse)
+        for result in offsets.partitions:
+            if result.error:
+                raise error_from_code(result.error, result.message, result.details)
+        places = []
+        for at, partition in enumerate(chosen):
+            low, high, *more = (r.offset for r in offsets.partitions[at * len(questions) : (at + 1) * len(questions)])
+            begin = cursor[partition] if cursor else _offset(start, low, high, more)
+            places.append(_Place(topic.topic_id, partition, low, high, min(max(begin, low), high)))
+        return places
+
+
+def _time(text: str, now_ms: int) -> int:
+    """A number is always milliseconds here, because programs pass record timestamps of any size."""
+    if text.isdigit():
+        return number(text, "from=@", 0, _TIME)
+    try:
+        return parse_time_ms(text, now_ms)
+    except UsageError as error:
+        raise InvalidRequest(f"from=@: {error.message}") from None
+
+
+def _offset(text: str, low: int, high: int, by_time: list[int]) -> int:
+    if by_time:
+        return high if by_time[0] < 0 else by_time[0]
+    if text in ("start", "end"):
+        return low if text == "start" else high
+    if not text.isdigit():
+        raise InvalidRequest("`from` is start, end, an offset, or @ and a time")
+    return number(text, "from", 0, 2**63 - 1)
+
+
+def _partitions(text: str, topic: str, count: int) -> list[int]:
+    """Those that are named, else all."""
+    chosen = [partition_of(part, topic, count) for part in text.split(",") if part] or list(range(count))
+    if len(chosen) > MOST_PARTITIONS:
+        raise InvalidRequest(f"{len(chosen)} partitions are too many for one page; name some: `partition=0,1`")
+    return list(dict.fromkeys(chosen))
+
+
+def _cursor(text: str, count: int) -> dict[int, int]:
+    """Partition -> where to go on."""
+    found: dict[int, int] = {}
+    for part in text.split(",")[: MOST_PARTITIONS + 1] if text else ():
+        partition, _, offset = part.partition(":")
+        found[number(partition, "cursor", 0, count - 1)] = number(offset, "cursor", 0, 2**63 - 1)
+    return found
+
+
+def _merged(
+    places: list[_Place], pages: list[Page], limit: int, backwards: bool
+) -> tuple[list[dict[str, Any]], list[int]]:
+    """The first records of all by their times, in the order of offsets within a partition; and where each partition
+    goes on."""
+    way = -1 if backwards else 1
+    lists = ([(way * r["timestamp"], at, r) for r in page.records] for at, page in enumerate(pages))
+    chosen = [item for _, item in zip(range(limit), heapq.merge(*lists, key=lambda item: item[0]), strict=False)]
+    taken = Counter(at for _, at, _ in chosen)
+    following = []
+    for at, (place, page) in enumerate(zip(places, pages, strict=True)):
+        if taken[at] == len(page.records):
+            following.append(page.next)
+        elif taken[at]:
+            following.append(page.records[taken[at] - 1]["offset"] + (not backwards))
+        else:
+            following.append(place.at)
+    return [{"partition": places[at].partition, **record} for _, at, record in chosen], following

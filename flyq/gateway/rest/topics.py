@@ -1,0 +1,254 @@
+"""Read-only REST: topics, partitions, their health, watermarks and index state, brokers (groups: `rest_groups`). The
+same answers as over the frame protocol, from the same handlers, as JSON. Long lists come in pages: `next_page` in the
+answer, `?after=` in the next request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import msgspec
+from aiohttp import web
+
+from flyq.gateway.dispatcher import Asking, broker_of
+from flyq.gateway.responses import json_answer, whole
+from flyq.gateway.rest.cluster import RestCluster
+from flyq.gateway.rest.groups import RestGroups
+from flyq.gateway.rest.lookup import RestLookup
+from flyq.gateway.rest.records import RestRecords
+from flyq.model.errors import FlyqError, InvalidRequest, NotLeader, error_from_code
+from flyq.model.limits import MAX_TOPICS_PER_REQUEST
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages import compaction as k
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import index as i
+from flyq.protocol.request import Handler
+
+_INDEX_PAGE = 250
+"""Partitions of a page: with as many fields as a topic may have they fit one answer."""
+
+M = TypeVar("M", bound=m.Message)
+
+
+class Rest:
+    """The handlers of `/v1/...`."""
+
+    def __init__(self, handler: Handler, wall_ms: Callable[[], int]) -> None:
+        self._asking = Asking(handler)
+        self._parts = (
+            RestCluster(self._asking, wall_ms),
+            RestGroups(self._asking, wall_ms),
+            RestLookup(self._asking),
+            RestRecords(self._asking, wall_ms),
+        )
+
+    def routes(self) -> list[web.RouteDef]:
+        """All of them."""
+        return [
+            web.get("/v1/topics", self.topics),
+            web.get("/v1/topics/{name}", self.topic),
+            web.get("/v1/topics/{name}/partitions", self.topic_partitions),
+            web.get("/v1/topics/{name}/partitions/health", self.topic_health),
+            web.get("/v1/topics/{name}/indexes", self.topic_indexes),
+            web.get("/v1/partitions", self.partitions),
+            web.get("/v1/partitions/health", self.partitions_health),
+            web.get("/v1/compaction", self.compaction),
+            web.get("/v1/brokers", self.brokers),
+            *(route for part in self._parts for route in part.routes()),
+        ]
+
+    async def topics(self, request: web.Request) -> web.Response:
+        """Names, ids, and how many partitions there are, lack a leader, lack replicas in sync."""
+        message = m.MetadataRequest(after=_after(request))
+        found = await self._ask(request, apis.METADATA, message, m.MetadataResponse)
+        topics = [
+            {
+                "name": topic.name,
+                "topic_id": topic.topic_id,
+                "partitions": len(topic.partitions),
+                "replicas": max((len(p.replicas) for p in topic.partitions), default=0),
+                "leaderless": sum(p.leader is None for p in topic.partitions),
+                "under_replicated": sum(len(p.isr) < len(p.replicas) for p in topic.partitions),
+            }
+            for topic in found.topics
+        ]
+        return json_answer({"topics": topics, "next_page": found.next_page})
+
+    async def topic(self, request: web.Request) -> web.Response:
+        """One topic: configuration with origins, partitions with leaders."""
+        return json_answer(whole(await self._topic(request), without=("error", "message", "details")))
+
+    async def _topic(self, request: web.Request) -> m.TopicDescription:
+        message = m.DescribeTopicsRequest(topics=[request.match_info["name"][:255]])
+        found = await self._ask(request, apis.DESCRIBE_TOPICS, message, m.DescribeTopicsResponse)
+        topic = found.topics[0]
+        if topic.error:
+            raise error_from_code(topic.error, topic.message, topic.details)
+        return topic
+
+    async def topic_indexes(self, request: web.Request) -> web.Response:
+        """The indexes of a broker's replicas of a topic (`?broker=`, else this one's): density, staleness, gaps."""
+        topic = await self._topic(request)
+        after = _after_partition(request)
+        here = [p.partition for p in topic.partitions if after is None or p.partition > after[1]]
+        refs = [m.PartitionRef(topic.topic_id, partition) for partition in here[:_INDEX_PAGE]]
+        message = i.DescribeIndexesRequest(refs)
+        found = await self._ask(
+            request, apis.DESCRIBE_INDEXES, message, i.DescribeIndexesResponse, broker=broker_of(request)
+        )
+        indexes = [whole(index) for index in found.indexes if index.error != NotLeader.code]
+        following = [topic.name, refs[-1].partition] if len(here) > _INDEX_PAGE else None
+        return json_answer({"indexes": indexes, "next_page": _page(following)})
+
+    async def topic_partitions(self, request: web.Request) -> web.Response:
+        """Watermarks, segments, bytes and index state of one topic's partitions."""
+        return await self._logs(request, [request.match_info["name"][:255]])
+
+    async def partitions(self, request: web.Request) -> web.Response:
+        """The same for all partitions, as their leaders have them, or for those of `?topics=A,B`."""
+        return await self._logs(request, _topics(request))
+
+    async def topic_health(self, request: web.Request) -> web.Response:
+        """Replicas, in-sync ones, followers' lag, and what is wrong with one topic's partitions."""
+        return await self._health(request, [request.match_info["name"][:255]])
+
+    async def partitions_health(self, request: web.Request) -> web.Response:
+        """The same for all partitions of the cluster, or for those of `?topics=A,B`."""
+        return await self._health(request, _topics(request))
+
+    async def compaction(self, request: web.Request) -> web.Response:
+        """What a broker's copies have before them, and what was done (`?broker=`, else this one's); `?topic=` one,
+        `?compacted=1` such alone."""
+        topic = request.query.get("topic")
+        message = k.DescribeCompactionRequest(
+            topics=None if topic is None else [topic[:255]],
+            after=_after_partition(request),
+            compacted_only=_flag(request, "compacted"),
+        )
+        found = await self._ask(
+            request, apis.DESCRIBE_COMPACTION, message, k.DescribeCompactionResponse, broker=broker_of(request)
+        )
+        partitions = [_with_error(whole(info)) for info in found.partitions]
+        return json_answer(
+            {
+                "bytes_per_second": found.bytes_per_second,
+                "partitions": partitions,
+                "next_page": _page(found.next_page),
+            }
+        )
+
+    async def brokers(self, request: web.Request) -> web.Response:
+        """Brokers with their addresses, and which one leads the metadata."""
+        found = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
+        brokers = [whole(broker) for broker in found.brokers]
+        return json_answer({"cluster_id": found.cluster_id, "controller": found.controller, "brokers": brokers})
+
+    async def _health(self, request: web.Request, topics: list[str] | None) -> web.Response:
+        message = c.DescribePartitionsRequest(
+            topics=topics,
+            after=_after_partition(request),
+            led_only=_flag(request, "led"),
+            unhealthy_only=_flag(request, "unhealthy"),
+        )
+        found = await self._ask(request, apis.DESCRIBE_PARTITIONS, message, c.DescribePartitionsResponse)
+        if _flag(request, "leaders"):
+            await self._ask_leaders(request, message, found)
+        partitions = [{**whole(state), "healthy": not state.problems} for state in found.partitions]
+        return json_answer({"index": found.index, "partitions": partitions, "next_page": _page(found.next_page)})
+
+    async def _ask_leaders(
+        self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
+    ) -> None:
+        """Put in place what the leaders elsewhere know; of those that do not answer the page stays as it is."""
+        leaders = sorted(
+            {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
+        )
+        led = msgspec.structs.replace(message, led_only=True)
+        told = await self._asking.each(request, apis.DESCRIBE_PARTITIONS, led, c.DescribePartitionsResponse, leaders)
+        known = {
+            (state.topic_id, state.partition): state
+            for answer in told.values()
+            if not isinstance(answer, FlyqError)
+            for state in answer.partitions
+        }
+        for at, state in enumerate(page.partitions):
+            newer = known.get((state.topic_id, state.partition))
+            if newer is not None and newer.leader_epoch >= state.leader_epoch:
+                page.partitions[at] = newer
+
+    async def _logs(self, request: web.Request, topics: list[str] | None) -> web.Response:
+        message = m.DescribeLogsRequest(
+            topics=topics, after=_after_partition(request), segments=_flag(request, "segments")
+        )
+        found = await self._ask(request, apis.DESCRIBE_LOGS, message, m.DescribeLogsResponse)
+        return json_answer(
+            {"partitions": [_log(info) for info in found.partitions], "next_page": _page(found.next_page)}
+        )
+
+    async def _ask(
+        self, request: web.Request, api: Api, message: m.Message, kind: type[M], *, broker: int | None = None
+    ) -> M:
+        return (await self._asking(request, api, message, kind, broker=broker))[0]
+
+
+def _flag(request: web.Request, name: str) -> bool:
+    return request.query.get(name) in ("1", "true")
+
+
+def _topics(request: web.Request) -> list[str] | None:
+    names = request.query.get("topics")
+    if names is None:
+        return None
+    found = [name[:255] for name in names.split(",") if name]
+    if len(found) > MAX_TOPICS_PER_REQUEST:
+        raise InvalidRequest(f"`topics` names {len(found)} topics, {MAX_TOPICS_PER_REQUEST} are allowed")
+    return found
+
+
+def _page(after: list[Any] | None) -> str:
+    return "" if after is None else f"{after[0]}:{after[1]}"
+
+
+def _after(request: web.Request) -> str:
+    after = request.query.get("after", "")
+    if len(after) > 255:
+        raise InvalidRequest("`after` is longer than a topic's name")
+    return after
+
+
+def _after_partition(request: web.Request) -> list[Any] | None:
+    after = request.query.get("after")
+    if not after:
+        return None
+    topic, _, partition = after.rpartition(":")
+    if not topic or not (partition.isascii() and partition.isdigit() and len(partition) <= 10):
+        raise InvalidRequest("`after` is TOPIC:PARTITION, the `next_page` of the answer before")
+    return [topic[:255], int(partition)]
+
+
+def _with_error(found: dict[str, Any]) -> dict[str, Any]:
+    """A partition's fields, with its error as one, if there is one."""
+    error, message, details = found.pop("error"), found.pop("message"), found.pop("details")
+    return {**found, "error": {"code": error, "message": message, "details": details}} if error else found
+
+
+def _log(info: m.LogInfo) -> dict[str, Any]:
+    """A partition's state, grouped as a reader looks for it; offsets have the words of `flyq admin partitions`."""
+    fields = _with_error(whole(info))
+    error = fields.pop("error", None)
+    watermarks = {
+        "low": fields.pop("log_start_offset"),
+        "high": fields.pop("high_watermark"),
+        "log_end": fields.pop("log_end_offset"),
+        "flushed": fields.pop("flushed_offset"),
+    }
+    index = {key.removeprefix("index_"): fields.pop(key) for key in list(fields) if key.startswith("index_")}
+    found = {**fields, "watermarks": watermarks, "index": index}
+    if not found["segments"]:
+        del found["segments"]
+    if error:
+        found["error"] = error
+    return found

@@ -1,0 +1,1 @@
+"""Metadata commands and replies, and their encoding."""

@@ -1,0 +1,258 @@
+"""What a broker may ask of the metadata, as bytes of strict CBOR: a map with the command's name under `type`.
+
+Every length and number is bounded here, before a handler sees it; what depends on the state is judged by the handler.
+Unknown commands and unknown fields are refused: a broker must not half understand what it agrees to (M9).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flyq.metadata.commands.field_types import MAX_ID as MAX_ID
+from flyq.metadata.commands.field_types import Epoch, Number, PartitionName, TimeMs, TopicId
+from flyq.metadata.commands.group_commands import GroupCommand
+from flyq.metadata.commands.security_commands import SecurityCommand
+from flyq.model import cbor
+from flyq.model.errors import InvalidRequest
+from flyq.model.limits import (
+    MAX_BROKERS,
+    MAX_COMMAND_BYTES,
+    MAX_CONFIG_VALUE,
+    MAX_PARTITIONS_PER_CLUSTER,
+    MAX_PARTITIONS_PER_TOPIC,
+    MAX_TOPIC_NAME,
+)
+
+MAX_BROKER_ID = 2**31 - 1
+MAX_PRODUCER_EPOCH = 32_767
+"""It is an i16 in the batch header (DESIGN 4)."""
+MAX_PRODUCER_IDS_PER_BLOCK = 100_000
+MAX_PARTITIONS_PER_COMMAND = 5_000
+"""Bounds the work of one command; longer lists travel in several."""
+
+BrokerId: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_BROKER_ID)]
+BrokerKey: TypeAlias = Annotated[str, Meta(max_length=10, pattern=r"^[0-9]+\Z")]
+"""A broker's id in decimal: the keys of a strict CBOR map are strings."""
+Incarnation: TypeAlias = Annotated[int, Meta(ge=1, le=MAX_ID)]
+Nonce: TypeAlias = Annotated[bytes, Meta(min_length=8, max_length=32)]
+Level: TypeAlias = Annotated[int, Meta(ge=1, le=10_000)]
+
+Count: TypeAlias = Annotated[int, Meta(ge=-(2**31), le=2**31 - 1)]
+ConfigName: TypeAlias = Annotated[str, Meta(max_length=200)]
+ConfigValue: TypeAlias = Annotated[str, Meta(max_length=MAX_CONFIG_VALUE)]
+Configs: TypeAlias = Annotated[dict[ConfigName, ConfigValue], Meta(max_length=200)]
+
+
+class CreateTopic(msgspec.Struct, frozen=True, tag="create-topic", forbid_unknown_fields=True):
+    """M7. The topic's id is the index of this command. `time_ms` is the proposer's wall clock."""
+
+    name: Annotated[str, Meta(max_length=4 * MAX_TOPIC_NAME)]
+    partitions: Count
+    replication_factor: Count
+    configs: Configs = {}
+    time_ms: TimeMs = 0
+
+
+class DeleteTopic(msgspec.Struct, frozen=True, tag="delete-topic", forbid_unknown_fields=True, omit_defaults=True):
+    """M7. `time_ms`: the proposer's wall clock, for tombstones of committed offsets."""
+
+    topic_id: TopicId
+    time_ms: TimeMs = 0
+
+
+class AlterTopicConfigs(msgspec.Struct, frozen=True, tag="alter-topic-configs", forbid_unknown_fields=True):
+    """M5, M7. `expected` names what the keys must be set to before (None = not set), or is None: no comparison."""
+
+    topic_id: TopicId
+    set: Configs = {}
+    remove: Annotated[list[ConfigName], Meta(max_length=200)] = []
+    expected: Annotated[dict[ConfigName, ConfigValue | None], Meta(max_length=200)] | None = None
+
+
+class AddPartitions(msgspec.Struct, frozen=True, tag="add-partitions", forbid_unknown_fields=True):
+    """M7. From `expected_count` partitions, which must be the number now, to `count_total`."""
+
+    topic_id: TopicId
+    count_total: Count
+    expected_count: Annotated[int, Meta(ge=1, le=MAX_PARTITIONS_PER_TOPIC)]
+
+
+class BrokerEndpoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Host name or address, and port."""
+
+    host: Annotated[str, Meta(min_length=1, max_length=255, pattern=r"^[!-~]+\Z")]
+    port: Annotated[int, Meta(ge=1, le=65535)]
+
+
+class RegisterBroker(
+    msgspec.Struct, frozen=True, tag="register-broker", forbid_unknown_fields=True, omit_defaults=True
+):
+    """M1: a broker begins the life (`incarnation`, `nonce`). `tried`: the lives it may have begun since the last one
+    that it saw applied, this one included (B1). `lossy` and `damaged`: partitions that may have lost what was counted
+    (B3), or whose copy is damaged. `level`: the highest feature level that it speaks (M9)."""
+
+    broker_id: BrokerId
+    incarnation: Incarnation
+    nonce: Nonce
+    endpoints: Annotated[
+        dict[Annotated[str, Meta(min_length=1, max_length=32, pattern=r"^[a-z0-9-]+\Z")], BrokerEndpoint],
+        Meta(max_length=8),
+    ]
+    rack: Annotated[str, Meta(min_length=1, max_length=100)] | None = None
+    tried: Annotated[list[tuple[Incarnation, Nonce]], Meta(max_length=1000)] = []
+    lossy: Annotated[list[PartitionName], Meta(max_length=MAX_PARTITIONS_PER_CLUSTER)] = []
+    damaged: Annotated[list[PartitionName], Meta(max_length=MAX_PARTITIONS_PER_CLUSTER)] = []
+    level: Level = 1
+
+
+class FenceBroker(msgspec.Struct, frozen=True, tag="fence-broker", forbid_unknown_fields=True):
+    """M2: nobody heard the broker for a session."""
+
+    broker_id: BrokerId
+    incarnation: Incarnation
+
+
+class UnfenceBroker(msgspec.Struct, frozen=True, tag="unfence-broker", forbid_unknown_fields=True):
+    """M2: the broker was heard again."""
+
+    broker_id: BrokerId
+    incarnation: Incarnation
+
+
+class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One partition of an `AlterIsr`. `incarnations` are those of the brokers in `isr` as the leader knows them."""
+
+    topic_id: TopicId
+    partition: Number
+    leader_epoch: Epoch
+    partition_epoch: Epoch
+    isr: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]
+    incarnations: Annotated[dict[BrokerKey, Incarnation], Meta(max_length=MAX_BROKERS)] = {}
+
+
+class AlterIsr(msgspec.Struct, frozen=True, tag="alter-isr", forbid_unknown_fields=True):
+    """M3, for many partitions that `broker_id` leads; each is judged alone."""
+
+    broker_id: BrokerId
+    proposals: Annotated[list[IsrProposal], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+
+
+class LedPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A partition in a leader epoch."""
+
+    topic_id: TopicId
+    partition: Number
+    leader_epoch: Epoch
+
+
+class Resign(msgspec.Struct, frozen=True, tag="resign", forbid_unknown_fields=True):
+    """M4, for many partitions that `broker_id` leads; each is judged alone."""
+
+    broker_id: BrokerId
+    partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+
+
+class DropReplica(msgspec.Struct, frozen=True, tag="drop-replica", forbid_unknown_fields=True):
+    """M4: `broker_id` found its copies damaged while running."""
+
+    broker_id: BrokerId
+    incarnation: Incarnation
+    partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+
+
+class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_unknown_fields=True):
+    """M5: an operator accepts what `broker_id` still has of a partition that nobody may lead."""
+
+    topic_id: TopicId
+    partition: Number
+    leader_epoch: Epoch
+    partition_epoch: Epoch
+    broker_id: BrokerId
+    incarnation: Incarnation
+    operator: Annotated[str, Meta(max_length=200)]
+    reason: Annotated[str, Meta(max_length=1000)]
+
+
+class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_unknown_fields=True):
+    """M8, for many partitions; each is judged alone."""
+
+    partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+
+
+class AlterClusterConfigs(msgspec.Struct, frozen=True, tag="alter-cluster-configs", forbid_unknown_fields=True):
+    """Cluster-wide values of topic configurations; as `AlterTopicConfigs`."""
+
+    set: Configs = {}
+    remove: Annotated[list[ConfigName], Meta(max_length=200)] = []
+    expected: Annotated[dict[ConfigName, ConfigValue | None], Meta(max_length=200)] | None = None
+
+
+class AllocateProducerIds(msgspec.Struct, frozen=True, tag="allocate-producer-ids", forbid_unknown_fields=True):
+    """M6: a block of `count` ids for a broker to give out."""
+
+    broker_id: BrokerId
+    count: Annotated[int, Meta(ge=1, le=MAX_PRODUCER_IDS_PER_BLOCK)]
+
+
+class BumpProducerEpoch(msgspec.Struct, frozen=True, tag="bump-producer-epoch", forbid_unknown_fields=True):
+    """M6: the epoch behind `epoch` for the producer; past 32767 a new id."""
+
+    producer_id: Annotated[int, Meta(ge=0, le=MAX_ID)]
+    epoch: Annotated[int, Meta(ge=0, le=MAX_PRODUCER_EPOCH)]
+
+
+class SetFeatureLevel(msgspec.Struct, frozen=True, tag="set-feature-level", forbid_unknown_fields=True):
+    """M9."""
+
+    level: Level
+
+
+Command: TypeAlias = (
+    CreateTopic
+    | DeleteTopic
+    | AlterTopicConfigs
+    | AddPartitions
+    | RegisterBroker
+    | FenceBroker
+    | UnfenceBroker
+    | AlterIsr
+    | Resign
+    | DropReplica
+    | UncleanRecover
+    | ElectPreferred
+    | AlterClusterConfigs
+    | AllocateProducerIds
+    | BumpProducerEpoch
+    | SetFeatureLevel
+    | GroupCommand
+    | SecurityCommand
+)
+
+
+class _Wrapped(msgspec.Struct, frozen=True):
+    """msgspec remembers what it found out about a struct, and finds it out anew at each use of a bare union: that is
+    fifty times the work."""
+
+    command: Command
+
+
+def encode_command(command: Command) -> bytes:
+    """The command's bytes. Raises `InvalidRequest` when they are more than a command may have."""
+    data = cbor.encode(msgspec.to_builtins(command, builtin_types=(bytes,)))
+    if len(data) > MAX_COMMAND_BYTES:
+        raise InvalidRequest(f"the command has {len(data)} bytes, at most {MAX_COMMAND_BYTES} are allowed")
+    return data
+
+
+def decode_command(data: bytes) -> Command:
+    """The command in `data`. Raises `MalformedCbor` or `InvalidRequest`."""
+    if len(data) > MAX_COMMAND_BYTES:
+        raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(data)}")
+    value = cbor.decode(data)
+    try:
+        return msgspec.convert({"command": value}, _Wrapped).command
+    except msgspec.ValidationError as error:
+        raise InvalidRequest(f"not a metadata command: {str(error)[:300]}") from None

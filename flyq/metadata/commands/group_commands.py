@@ -1,0 +1,179 @@
+"""What a broker may ask of consumer groups (O1, O4), as commands of the metadata.
+
+Those of a coordinator name its leader epoch and are applied only while it is current. Group, member and instance ids
+are bytes of any kind. Parts of commits are arrays, not maps: they travel by the thousand.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flyq.metadata.commands.field_types import MAX_ID, Epoch, Number, PartitionName, TimeMs, TopicId
+from flyq.model.limits import (
+    MAX_ASSIGNED_PARTITIONS,
+    MAX_COMMIT_ENTRIES,
+    MAX_GROUP_ID,
+    MAX_INSTANCE_ID,
+    MAX_MEMBER_ID,
+    MAX_OFFSET_METADATA,
+    MAX_OFFSETS_PARTITIONS,
+    MAX_SUBSCRIBED_TOPICS,
+    MAX_TOPIC_NAME,
+)
+
+GroupId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
+MemberId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
+InstanceId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_INSTANCE_ID)]
+TopicNames: TypeAlias = Annotated[
+    list[Annotated[str, Meta(max_length=MAX_TOPIC_NAME, pattern=r"^[A-Za-z0-9._-]+\Z")]],
+    Meta(max_length=MAX_SUBSCRIBED_TOPICS),
+]
+Text: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
+"""Printable ASCII (see `controller`)."""
+Assigned: TypeAlias = Annotated[list[PartitionName], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
+Offset: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
+Index: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
+RecordEpoch: TypeAlias = Annotated[int, Meta(ge=-1, le=2**31 - 1)]
+OffsetText: TypeAlias = Annotated[bytes, Meta(max_length=MAX_OFFSET_METADATA)]
+
+
+class CreateOffsetsTopic(msgspec.Struct, frozen=True, tag="create-offsets-topic", forbid_unknown_fields=True):
+    """O5: `__consumer_offsets` and the state of groups begin; its topic id is the index of this command. Changes
+    nothing when it is there."""
+
+    partitions: Annotated[int, Meta(ge=1, le=MAX_OFFSETS_PARTITIONS)] = 16
+
+
+class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fields=True, omit_defaults=True):
+    """O4. A known member changes nothing. `session_ms` holds for all of the member's life. `assignor` counts
+    when the group begins with this member. A static `instance` that has left (-2) is taken over with what it had."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    member: MemberId
+    topics: TopicNames
+    rebalance_timeout_ms: TimeMs
+    session_ms: TimeMs
+    instance: InstanceId | None = None
+    client_id: Text = ""
+    host: Text = ""
+    assignor: Annotated[str, Meta(max_length=100, pattern=r"^[ -~]*\Z")] = ""
+
+
+class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
+    """O4: `assigned` are all partitions of the member now, if its epoch is `previous`. `topics`: its subscription, when
+    that changed."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    member: MemberId
+    previous: Index
+    assigned: Assigned
+    topics: TopicNames | None = None
+
+
+class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unknown_fields=True, omit_defaults=True):
+    """O4. `away`: a static member left with -2 and may come back: it keeps what it was assigned, and may not commit."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    member: MemberId
+    time_ms: TimeMs
+    away: bool = False
+
+
+class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fields=True, omit_defaults=True):
+    """O4: a delta of the group's configuration. `expected` as in `AlterTopicConfigs`."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    set: Annotated[dict[Text, Text], Meta(max_length=20)] = {}
+    remove: Annotated[list[Text], Meta(max_length=20)] = []
+    expected: Annotated[dict[Text, Text | None], Meta(max_length=20)] | None = None
+
+
+class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknown_fields=True):
+    """O4: with all its offsets; only without members."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    time_ms: TimeMs
+
+
+class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """One partition of a commit. `previous`: index of the entry that a consumer without a group's membership replaces
+    (0 = none); None in a member's commit."""
+
+    topic_id: TopicId
+    partition: Number
+    offset: Offset
+    leader_epoch: RecordEpoch = -1
+    metadata: OffsetText = b""
+    previous: Index | None = None
+
+
+class Commit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """One commit of one member, or of a consumer without membership (`epoch` 0 and `previous` in its offsets). `seq`
+    rises with each new commit; a retry keeps `epoch` and `seq` (O1)."""
+
+    group: GroupId
+    member: MemberId
+    epoch: Index
+    seq: Annotated[int, Meta(ge=1, le=MAX_ID)]
+    time_ms: TimeMs
+    offsets: Annotated[list[CommittedOffset], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
+
+
+class CommitOffsets(msgspec.Struct, frozen=True, tag="commit-offsets", forbid_unknown_fields=True):
+    """O1: commits of many groups and members, each partition judged alone. At most `MAX_COMMIT_ENTRIES` offsets."""
+
+    commits: Annotated[list[Commit], Meta(max_length=MAX_COMMIT_ENTRIES)]
+
+
+class OffsetReset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """`offset` None takes the committed offset away. `expected`: index of the entry that was seen (0 = none), or None:
+    no comparison."""
+
+    topic_id: TopicId
+    partition: Number
+    offset: Offset | None
+    leader_epoch: RecordEpoch = -1
+    metadata: OffsetText = b""
+    expected: Index | None = None
+
+
+class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unknown_fields=True):
+    """O4: set by an operator, or imported; all or nothing, only without members; makes the group."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    offsets: Annotated[list[OffsetReset], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
+    time_ms: TimeMs
+
+
+class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_unknown_fields=True, omit_defaults=True):
+    """O4, O5: takes away those `entries` (group, topic id, partition) of one offsets partition that are older than
+    `before_ms` and whose groups have had no members since, and tombstones with log offsets below `tombstones_below`."""
+
+    leader_epoch: Epoch
+    partition: Number
+    time_ms: TimeMs
+    before_ms: TimeMs = 0
+    entries: Annotated[list[tuple[GroupId, TopicId, Number]], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
+    tombstones_below: Offset = 0
+
+
+GroupCommand: TypeAlias = (
+    CreateOffsetsTopic
+    | JoinGroup
+    | SetMember
+    | RemoveMember
+    | SetGroup
+    | DeleteGroup
+    | CommitOffsets
+    | ResetOffsets
+    | ExpireOffsets
+)

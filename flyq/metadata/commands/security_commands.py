@@ -1,0 +1,138 @@
+"""What a broker may ask about users, tokens, rules and quotas, as commands of the metadata.
+
+No command holds a password or a token: passwords come as what SCRAM keeps of them, tokens as a hash. They need feature
+level 2 (M9): an older broker would not understand them.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flyq.metadata.commands.field_types import MAX_ID, TimeMs
+from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_USER_NAME
+from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, Operation, ResourceKind
+
+SECURITY_LEVEL = 2
+"""The feature level of these commands."""
+
+Ascii: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
+UserName: TypeAlias = Annotated[str, Meta(max_length=4 * MAX_USER_NAME)]
+Sha256: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
+TokenId: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
+Scopes: TypeAlias = Annotated[list[Operation], Meta(max_length=20)]
+
+
+class Scram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """See `flyq.model.security.ScramCredential`."""
+
+    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
+    stored_key: Sha256
+    server_key: Sha256
+
+
+class AclEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """See `flyq.model.security.Acl`."""
+
+    principal: Annotated[str, Meta(max_length=4 * MAX_USER_NAME)]
+    operation: Operation
+    resource_kind: ResourceKind
+    pattern: Annotated[str, Meta(min_length=1, max_length=MAX_ACL_PATTERN)]
+    prefix: bool = False
+    allow: bool = True
+
+
+AclEntries: TypeAlias = Annotated[list[AclEntry], Meta(max_length=MAX_ACLS_PER_COMMAND)]
+
+
+class SwitchSecurity(
+    msgspec.Struct, frozen=True, tag="switch-security", forbid_unknown_fields=True, omit_defaults=True
+):
+    """On or off, for the whole cluster. With a `super_user`, that user is made, or given this password, and may do
+    everything. `first`: only where nothing was ever set. `secret`: 32 random bytes; the first ones stay."""
+
+    enabled: bool
+    secret: Annotated[bytes, Meta(min_length=32, max_length=32)]
+    time_ms: TimeMs
+    super_user: UserName | None = None
+    scram: Scram | None = None
+    first: bool = False
+
+
+class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_fields=True, omit_defaults=True):
+    """Without `scram` it has no password: it comes by certificate or token."""
+
+    name: UserName
+    time_ms: TimeMs
+    scram: Scram | None = None
+
+
+class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fields=True):
+    """Another password, or none."""
+
+    name: UserName
+    scram: Scram | None
+
+
+class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_fields=True):
+    """With its tokens, rules and quota: a later user of the name starts with nothing."""
+
+    name: UserName
+
+
+class CreateToken(msgspec.Struct, frozen=True, tag="create-token", forbid_unknown_fields=True, omit_defaults=True):
+    """See `flyq.model.security.Token`."""
+
+    token_id: TokenId
+    user: UserName
+    hash: Sha256
+    time_ms: TimeMs
+    expires_ms: TimeMs = 0
+    scopes: Scopes = []
+    note: Ascii = ""
+
+
+class AlterToken(msgspec.Struct, frozen=True, tag="alter-token", forbid_unknown_fields=True, omit_defaults=True):
+    """None = as it is."""
+
+    token_id: TokenId
+    expires_ms: TimeMs | None = None
+    scopes: Scopes | None = None
+    note: Ascii | None = None
+
+
+class DeleteToken(msgspec.Struct, frozen=True, tag="delete-token", forbid_unknown_fields=True):
+    """It is not good for anything any more."""
+
+    token_id: TokenId
+
+
+class AlterAcls(msgspec.Struct, frozen=True, tag="alter-acls", forbid_unknown_fields=True):
+    """Rules to take away, then rules to add, in one step. What is there, or not there, already is no error."""
+
+    add: AclEntries = []
+    remove: AclEntries = []
+
+
+class AlterQuota(msgspec.Struct, frozen=True, tag="alter-quota", forbid_unknown_fields=True):
+    """Limits to set and to take away; a quota without limits is gone. See `flyq.model.security.Quota`."""
+
+    subject: Annotated[str, Meta(min_length=1, max_length=4 * MAX_USER_NAME, pattern=r"^[!-~]+\Z")]
+    set: Annotated[dict[Ascii, Annotated[int, Meta(ge=0, le=MAX_ID)]], Meta(max_length=50)] = {}
+    remove: Annotated[list[Ascii], Meta(max_length=50)] = []
+
+
+SecurityCommand: TypeAlias = (
+    SwitchSecurity
+    | CreateUser
+    | AlterUser
+    | DeleteUser
+    | CreateToken
+    | AlterToken
+    | DeleteToken
+    | AlterAcls
+    | AlterQuota
+)

@@ -1,0 +1,1 @@
+"""Validation of metadata commands, which turns them into records."""

@@ -1,0 +1,174 @@
+"""Commands about brokers: register (M1), fence and unfence (M2), feature level (M9). Pure, as `controller` says."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from types import MappingProxyType
+
+import msgspec
+
+from flyq.metadata.commands.commands import FenceBroker, RegisterBroker, SetFeatureLevel, UnfenceBroker
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.coordinators import coordinators_after
+from flyq.metadata.controller.decision import Decision, changed_partitions, settle_at
+from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState
+from flyq.metadata.image.records import BrokerFencingChanged, BrokerRegistered, FeatureLevelSet, Record
+from flyq.model.errors import InvalidRequest, MetadataConflict
+from flyq.model.limits import MAX_BROKERS
+
+
+def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -> Decision:
+    """M1: a life begins only behind the one before; what the broker had led or counted is judged anew."""
+    known = image.brokers.get(command.broker_id)
+    _check_registration(image, command, known)
+    endpoints = {name: Endpoint(at.host, at.port) for name, at in sorted(command.endpoints.items())}
+    broker = BrokerState(
+        command.broker_id,
+        command.incarnation,
+        command.nonce,
+        MappingProxyType(endpoints),
+        command.rack,
+        fenced=False,
+        level=command.level,
+    )
+    old_life = known is not None and (known.incarnation, known.nonce) not in command.tried
+    lossy, damaged = set(command.lossy), set(command.damaged)
+    fenced = image.fenced - {command.broker_id}
+
+    def judge(partition: PartitionState, min_insync: int) -> PartitionState:
+        return _reregistered(image, partition, min_insync, command.broker_id, old_life, lossy, damaged, fenced)
+
+    records = _each_partition(image, command.broker_id, judge)
+    records += coordinators_after(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
+    return (BrokerRegistered(broker), *records), Reply({"incarnation": command.incarnation, "old_life": old_life})
+
+
+def _check_registration(image: MetadataImage, command: RegisterBroker, known: BrokerState | None) -> None:
+    if known is not None and command.incarnation <= known.incarnation:
+        raise MetadataConflict(
+            f"broker {command.broker_id} has reached incarnation {known.incarnation}, {command.incarnation} is too low",
+            {"incarnation": known.incarnation},
+        )
+    if known is None and len(image.brokers) >= MAX_BROKERS:
+        raise InvalidRequest(f"a cluster has at most {MAX_BROKERS} brokers; broker {command.broker_id} is one too many")
+    if command.rack is not None and not (command.rack.isascii() and command.rack.isprintable()):
+        raise InvalidRequest("a rack's name holds printable ASCII characters only")
+    if command.level < image.feature_level:
+        raise InvalidRequest(
+            f"broker {command.broker_id} speaks feature level {command.level}, the cluster is at "
+            f"{image.feature_level}: start a newer FlyQ there"
+        )
+
+
+def _reregistered(
+    image: MetadataImage,
+    partition: PartitionState,
+    min_insync: int,
+    broker_id: int,
+    old_life: bool,
+    lossy: Collection[tuple[int, int]],
+    damaged: Collection[tuple[int, int]],
+    fenced: Collection[int],
+) -> PartitionState:
+    """M1 for one partition that the broker has a replica of."""
+    name = (partition.topic_id, partition.partition)
+    unclean = old_life or name in lossy or name in damaged
+    counted = broker_id in partition.isr or broker_id in partition.elr
+    without = _without_leader(partition) if partition.leader == broker_id else partition
+    isr = [member for member in without.isr if member != broker_id]
+    settled = settle_at(image, without, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
+    alone = partition.replicas == (broker_id,)
+    if not (alone and counted and unclean) or name in damaged:
+        return settled
+    # nobody else could ever lead: what is there is served, and the flag says that records may be missing
+    return recovered(settled, broker_id)
+
+
+def recovered(partition: PartitionState, broker_id: int) -> PartitionState:
+    """M5: `broker_id` leads with what it has; whoever learned a high watermark before starts anew (F5)."""
+    epoch = partition.leader_epoch + 1
+    return msgspec.structs.replace(
+        partition,
+        isr=(broker_id,),
+        elr=(),
+        leader=broker_id,
+        leader_epoch=epoch,
+        partition_epoch=partition.partition_epoch + 1,
+        recovery_epoch=epoch,
+        data_loss_possible=True,
+    )
+
+
+def _without_leader(partition: PartitionState) -> PartitionState:
+    return msgspec.structs.replace(
+        partition,
+        leader=None,
+        leader_epoch=partition.leader_epoch + 1,
+        partition_epoch=partition.partition_epoch + 1,
+    )
+
+
+def fence_broker(image: MetadataImage, index: int, command: FenceBroker) -> Decision:
+    """M2. A wrong suspicion costs availability, never safety."""
+    broker = _in_life(image, command.broker_id, command.incarnation)
+    if broker.fenced:
+        return (), Reply({"fenced": True})
+    fenced = image.fenced | {broker.broker_id}
+
+    def leave(partition: PartitionState, min_insync: int) -> PartitionState:
+        isr = [member for member in partition.isr if member != broker.broker_id]
+        return settle_at(image, partition, isr, min_insync, fenced=fenced)
+
+    records = _each_partition(image, broker.broker_id, leave)
+    records += coordinators_after(image, image.brokers, fenced)
+    return (BrokerFencingChanged(broker.broker_id, True), *records), Reply({"fenced": True})
+
+
+def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> Decision:
+    """M2: partitions without a leader may have one again."""
+    broker = _in_life(image, command.broker_id, command.incarnation)
+    if not broker.fenced:
+        return (), Reply({"fenced": False})
+    fenced = image.fenced - {broker.broker_id}
+
+    def elect(partition: PartitionState, min_insync: int) -> PartitionState:
+        if partition.leader is not None:
+            return partition
+        return settle_at(image, partition, partition.isr, min_insync, fenced=fenced)
+
+    records = _each_partition(image, broker.broker_id, elect)
+    records += coordinators_after(image, image.brokers, fenced)
+    return (BrokerFencingChanged(broker.broker_id, False), *records), Reply({"fenced": False})
+
+
+def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel) -> Decision:
+    """M9: raised only when every registered broker has announced at least it."""
+    if command.level == image.feature_level:
+        return (), Reply({"level": command.level})
+    if command.level < image.feature_level:
+        raise InvalidRequest(f"the feature level is {image.feature_level} and never goes back to {command.level}")
+    behind = sorted(broker.broker_id for broker in image.brokers.values() if broker.level < command.level)
+    if behind or not image.brokers:
+        raise InvalidRequest(f"brokers {behind} do not speak feature level {command.level}; upgrade them first")
+    return (FeatureLevelSet(command.level),), Reply({"level": command.level})
+
+
+def _in_life(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerState:
+    broker = image.brokers.get(broker_id)
+    if broker is None or broker.incarnation != incarnation:
+        found = "is not registered" if broker is None else f"lives its incarnation {broker.incarnation}"
+        raise MetadataConflict(f"broker {broker_id} {found}, not {incarnation}")
+    return broker
+
+
+def _each_partition(
+    image: MetadataImage, broker_id: int, change: Callable[[PartitionState, int], PartitionState]
+) -> list[Record]:
+    """Records of what `change` (partition, M -> partition) makes of every partition with a replica on the broker."""
+    records: list[Record] = []
+    for topic in image.topics_by_id.values():
+        min_insync = image.min_insync(topic)
+        records += changed_partitions(
+            topic, [change(p, min_insync) for p in topic.partitions if broker_id in p.replicas]
+        )
+    return records

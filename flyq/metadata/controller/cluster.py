@@ -1,0 +1,76 @@
+"""Commands about producer ids (M6) and cluster-wide configurations (M5). Pure, as `controller` says."""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+
+from flyq.metadata.commands.commands import (
+    MAX_ID,
+    MAX_PRODUCER_EPOCH,
+    AllocateProducerIds,
+    AlterClusterConfigs,
+    BumpProducerEpoch,
+)
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.configs import altered_configs
+from flyq.metadata.controller.decision import Decision, changed_partitions, settle_at
+from flyq.metadata.image.image import MetadataImage, ProducerIds, min_insync_of
+from flyq.metadata.image.records import ClusterConfigsChanged, ProducerIdsChanged, Record
+from flyq.model.errors import InvalidRequest
+
+MAX_REMEMBERED_EPOCHS = 10_000
+"""Producers whose epoch was raised; a raise of a forgotten one gives a new id, which is as good."""
+
+
+def allocate_producer_ids(image: MetadataImage, index: int, command: AllocateProducerIds) -> Decision:
+    """M6: a block of ids that nobody ever had."""
+    first = image.producers.next_id
+    if first + command.count > MAX_ID:
+        raise InvalidRequest("all producer ids are used up")
+    after = ProducerIds(first + command.count, image.producers.epochs)
+    return (ProducerIdsChanged(after),), Reply({"first": first, "count": command.count})
+
+
+def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerEpoch) -> Decision:
+    """M6: the next epoch of the producer. Asked again with the same epoch it answers a higher one: nobody can tell a
+    repeated question from two producers that share an id, and a skipped epoch harms nobody."""
+    producers = image.producers
+    if command.producer_id >= producers.next_id:
+        raise InvalidRequest(f"producer id {command.producer_id} was never given out")
+    epoch = next_epoch(producers, command.producer_id, command.epoch)
+    if epoch is None:
+        fresh = producers.next_id
+        epochs = {pid: e for pid, e in producers.epochs.items() if pid != command.producer_id}
+        after = ProducerIds(fresh + 1, MappingProxyType(_newest(epochs)))
+        return (ProducerIdsChanged(after),), Reply({"producer_id": fresh, "epoch": 0})
+    epochs = {pid: e for pid, e in producers.epochs.items() if pid != command.producer_id}
+    epochs[command.producer_id] = epoch
+    after = ProducerIds(producers.next_id, MappingProxyType(_newest(epochs)))
+    return (ProducerIdsChanged(after),), Reply({"producer_id": command.producer_id, "epoch": epoch})
+
+
+def next_epoch(producers: ProducerIds, producer_id: int, epoch: int) -> int | None:
+    """Of a producer that is at `epoch`; None = it gets a new id instead."""
+    current = producers.epochs.get(producer_id)
+    forgotten = current is None and len(producers.epochs) >= MAX_REMEMBERED_EPOCHS
+    following = max(epoch, current or 0) + 1
+    return None if forgotten or following > MAX_PRODUCER_EPOCH else following
+
+
+def _newest(epochs: dict[int, int]) -> dict[int, int]:
+    """The last ones that were raised; dictionaries keep that order."""
+    surplus = len(epochs) - MAX_REMEMBERED_EPOCHS
+    return dict(list(epochs.items())[surplus:]) if surplus > 0 else epochs
+
+
+def alter_cluster_configs(image: MetadataImage, index: int, command: AlterClusterConfigs) -> Decision:
+    """Compare-and-set; a changed min.insync.replicas settles every partition that it concerns (M5)."""
+    configs = altered_configs(image.configs, command, "the cluster")
+    if configs == image.configs:
+        return (), Reply({"configs": configs})
+    records: list[Record] = [ClusterConfigsChanged(configs)]
+    for topic in image.topics_by_id.values():
+        min_insync = min_insync_of({**configs, **topic.configs}, topic.replication_factor)
+        if min_insync != image.min_insync(topic):
+            records += changed_partitions(topic, [settle_at(image, p, p.isr, min_insync) for p in topic.partitions])
+    return tuple(records), Reply({"configs": configs})

@@ -1,0 +1,75 @@
+"""Decides what a command does: image and command in, records and reply out. Pure and total; changes nothing.
+
+Everything depends only on the image, the index and the command (R6): no clock, no randomness, and no rule of Python's
+or Unicode's that may differ between two brokers' versions, so texts that reach the state are ASCII.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import Any
+
+from flyq.metadata.commands import commands, group_commands, security_commands
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.reply import refusal
+from flyq.metadata.controller import (
+    brokers,
+    cluster,
+    coordinators,
+    group_membership,
+    group_offsets,
+    partitions,
+    security,
+    topics,
+)
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError
+
+_HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]] = MappingProxyType(
+    {
+        commands.CreateTopic: topics.create_topic,
+        commands.DeleteTopic: topics.delete_topic,
+        commands.AlterTopicConfigs: topics.alter_topic_configs,
+        commands.AddPartitions: topics.add_partitions,
+        commands.RegisterBroker: brokers.register_broker,
+        commands.FenceBroker: brokers.fence_broker,
+        commands.UnfenceBroker: brokers.unfence_broker,
+        commands.SetFeatureLevel: brokers.set_feature_level,
+        commands.AlterIsr: partitions.alter_isr,
+        commands.Resign: partitions.resign,
+        commands.DropReplica: partitions.drop_replica,
+        commands.UncleanRecover: partitions.unclean_recover,
+        commands.ElectPreferred: partitions.elect_preferred,
+        commands.AlterClusterConfigs: cluster.alter_cluster_configs,
+        commands.AllocateProducerIds: cluster.allocate_producer_ids,
+        commands.BumpProducerEpoch: cluster.bump_producer_epoch,
+        group_commands.CreateOffsetsTopic: coordinators.create_offsets_topic,
+        group_commands.JoinGroup: group_membership.join_group,
+        group_commands.SetMember: group_membership.set_member,
+        group_commands.RemoveMember: group_membership.remove_member,
+        group_commands.SetGroup: group_membership.set_group,
+        group_commands.DeleteGroup: group_offsets.delete_group,
+        group_commands.CommitOffsets: group_offsets.commit_offsets,
+        group_commands.ResetOffsets: group_offsets.reset_offsets,
+        group_commands.ExpireOffsets: group_offsets.expire_offsets,
+        security_commands.SwitchSecurity: security.switch_security,
+        security_commands.CreateUser: security.create_user,
+        security_commands.AlterUser: security.alter_user,
+        security_commands.DeleteUser: security.delete_user,
+        security_commands.CreateToken: security.create_token,
+        security_commands.AlterToken: security.alter_token,
+        security_commands.DeleteToken: security.delete_token,
+        security_commands.AlterAcls: security.alter_acls,
+        security_commands.AlterQuota: security.alter_quota,
+    }
+)
+
+
+def handle(image: MetadataImage, index: int, command: Command) -> Decision:
+    """What `command`, committed at `index`, does to `image`. A refusal has no records."""
+    try:
+        return _HANDLERS[type(command)](image, index, command)
+    except FlyqError as error:
+        return (), refusal(error)

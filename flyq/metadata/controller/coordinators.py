@@ -1,0 +1,56 @@
+"""Who coordinates each partition of `__consumer_offsets` (O5). Pure, as `controller` says.
+
+It is kept while it is not fenced; else the first broker that is not, in the order p, p + 1 ... around the ring of all
+brokers. Every change raises the leader epoch, and so does a new life of the coordinator's broker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from flyq.metadata.commands.group_commands import CreateOffsetsTopic
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
+from flyq.metadata.image.group_records import CoordinatorChange, CoordinatorsChanged, GroupsCreated
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
+from flyq.model.errors import NotEnoughBrokers
+
+
+def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffsetsTopic) -> Decision:
+    """O5. Asked again it changes nothing, whatever the number of partitions."""
+    groups = image.groups
+    if groups is not None:
+        return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})
+    if not set(image.brokers) - image.fenced:
+        raise NotEnoughBrokers("no broker is live that could coordinate groups")
+    partitions = tuple(
+        OffsetsPartition(number, elected(number, image.brokers, image.fenced), 1)
+        for number in range(command.partitions)
+    )
+    created = GroupsCreated(GroupsImage(index, partitions))
+    return (created,), Reply({"topic_id": index, "partitions": command.partitions})
+
+
+def elected(number: int, brokers: Iterable[int], fenced: Collection[int]) -> int | None:
+    """The first broker that is not fenced, in the partition's order."""
+    ring = sorted(brokers)
+    start = number % len(ring) if ring else 0
+    return next((broker for broker in ring[start:] + ring[:start] if broker not in fenced), None)
+
+
+def coordinators_after(
+    image: MetadataImage, brokers: Collection[int], fenced: Collection[int], *, registered: int | None = None
+) -> tuple[Record, ...]:
+    """What a change of brokers to these changes; `registered` begins a new life."""
+    if image.groups is None:
+        return ()
+    changes = []
+    for partition in image.groups.partitions:
+        coordinator = partition.coordinator
+        if coordinator is None or coordinator in fenced:
+            coordinator = elected(partition.number, brokers, fenced)
+        if coordinator != partition.coordinator or (registered is not None and coordinator == registered):
+            changes.append(CoordinatorChange(partition.number, coordinator, partition.leader_epoch + 1))
+    return (CoordinatorsChanged(tuple(changes)),) if changes else ()

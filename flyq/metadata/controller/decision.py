@@ -1,0 +1,35 @@
+"""What handlers decide with: the shape of a decision, and M0 in the words of an image."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import TypeAlias
+
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.isr_change import settle
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.metadata.image.records import PartitionsChanged, Record
+
+Decision: TypeAlias = tuple[tuple[Record, ...], Reply]
+"""Records and reply; a refusal has no records."""
+
+
+def settle_at(
+    image: MetadataImage,
+    partition: PartitionState,
+    new_isr: Collection[int],
+    min_insync: int,
+    *,
+    unclean: int | None = None,
+    fenced: Collection[int] | None = None,
+) -> PartitionState:
+    """M0 with the brokers that are fenced in `image` (or the given ones)."""
+    return settle(
+        partition, new_isr, min_insync=min_insync, fenced=image.fenced if fenced is None else fenced, unclean=unclean
+    )
+
+
+def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) -> list[Record]:
+    """The record of those in `partitions` that are not as they were; none when all are."""
+    moved = tuple(new for new in partitions if new is not topic.partitions[new.partition])
+    return [PartitionsChanged(topic.topic_id, moved)] if moved else []

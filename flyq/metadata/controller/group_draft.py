@@ -1,0 +1,209 @@
+"""Groups while one command is judged: what it has changed so far, over the image that stays as it is."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from flyq.metadata.image.group_image import (
+    DELETED_TOPIC_COST,
+    GroupState,
+    MemberState,
+    OffsetEntry,
+    OffsetsPartition,
+    PartitionKey,
+    entry_cost,
+    group_cost,
+    member_cost,
+)
+from flyq.metadata.image.group_records import GroupsChanged, WrittenOffset
+from flyq.model.errors import GroupFull
+from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES
+
+
+class PartitionDraft:
+    """One offsets partition, under the command `index`."""
+
+    def __init__(self, partition: OffsetsPartition, index: int) -> None:
+        self.index = index
+        self.grown = 0
+        self.written: list[WrittenOffset] = []
+        self._before = partition
+        self._groups: dict[bytes, GroupDraft] = {}
+
+    @property
+    def next_offset(self) -> int:
+        """Where the next record of the log will stand."""
+        return self._before.next_offset + len(self.written)
+
+    def group(self, group_id: bytes) -> GroupDraft:
+        """The group, which may not be there (yet)."""
+        draft = self._groups.get(group_id)
+        if draft is None:
+            draft = self._groups[group_id] = GroupDraft(group_id, self._before.groups.get(group_id), self)
+        return draft
+
+    def check_room(self, more: int) -> None:
+        """Raises `GroupFull` when all groups of the partition would cost too much."""
+        if more > 0 and self._before.size + self.grown + more > MAX_OFFSETS_PARTITION_BYTES:
+            raise GroupFull(
+                f"the groups of partition {self._before.number} of __consumer_offsets have as much state as they may: "
+                f"{MAX_OFFSETS_PARTITION_BYTES} bytes; delete groups that are not used any more"
+            )
+
+    def record(self, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
+        """What has changed; nothing when nothing has."""
+        groups, size = [], self._before.size + self.grown
+        for group_id, draft in self._groups.items():
+            after = draft.after()
+            if after is not draft.before:
+                groups.append((group_id, after))
+                if after is None or draft.before is None or after.configs is not draft.before.configs:
+                    size += _cost(group_id, after) - _cost(group_id, draft.before)
+        if not groups and not self.written and not tombstones_below:
+            return ()
+        partition = self._before
+        return (
+            GroupsChanged(
+                partition.number,
+                tuple(groups),
+                size,
+                partition.next_offset,
+                partition.leader_epoch,
+                tuple(self.written),
+                tombstones_below,
+            ),
+        )
+
+
+def _cost(group_id: bytes, group: GroupState | None) -> int:
+    return group_cost(group_id, group) if group is not None else 0
+
+
+class GroupDraft:
+    """One group. It exists while it has members, offsets or deleted topics."""
+
+    def __init__(self, group_id: bytes, before: GroupState | None, partition: PartitionDraft) -> None:
+        self.group_id = group_id
+        self.before = before
+        self._base = before or GroupState()
+        self._partition = partition
+        self._members: dict[bytes, MemberState | None] = {}
+        self._offsets: dict[PartitionKey, OffsetEntry | None] = {}
+        self._owners: dict[PartitionKey, bytes | None] = {}
+        self._instances: dict[bytes, bytes | None] = {}
+        self._deleted_topics = self._base.deleted_topics
+        self.member_count = len(self._base.members)
+        self.configs = self._base.configs
+        self._emptied_ms = self._base.emptied_ms
+
+    # -- members --------------------------------------------------------------------------------------------
+
+    def member(self, member_id: bytes) -> MemberState | None:
+        """The member, if it is one."""
+        if self._members and member_id in self._members:
+            return self._members[member_id]
+        return self._base.members.get(member_id)
+
+    def of_instance(self, instance: bytes) -> MemberState | None:
+        """The static member of this name."""
+        name = self._instances[instance] if instance in self._instances else self._base.instances.get(instance)
+        return None if name is None else self.member(name)
+
+    def owner(self, key: PartitionKey) -> bytes | None:
+        """The member that the partition is assigned to."""
+        return self._owners[key] if key in self._owners else self._base.owners.get(key)
+
+    def set_member(self, member: MemberState) -> None:
+        """Add it, or put it in place of the one of its id. Raises `GroupFull`."""
+        before = self.member(member.member_id)
+        more = member_cost(member) - (member_cost(before) if before else 0)
+        self._partition.check_room(more + (0 if self.before else 1_000))
+        self._partition.grown += more
+        self._own(member.member_id, before.assigned if before else {}, member.assigned)
+        if before is None:
+            self.member_count += 1
+        if member.instance is not None:
+            self._instances[member.instance] = member.member_id
+        self._members[member.member_id] = member
+
+    def remove_member(self, member: MemberState, time_ms: int) -> None:
+        """It is one."""
+        self._partition.grown -= member_cost(member)
+        self._own(member.member_id, member.assigned, {})
+        self._members[member.member_id] = None
+        if member.instance is not None:
+            self._instances[member.instance] = None
+        self.member_count -= 1
+        if not self.member_count:
+            self._emptied_ms = max(time_ms, 1)
+
+    def _own(self, member_id: bytes, before: Mapping[PartitionKey, int], after: Mapping[PartitionKey, int]) -> None:
+        for key in before:
+            if key not in after:
+                self._owners[key] = None
+        for key in after:
+            if key not in before:
+                self._owners[key] = member_id
+
+    # -- offsets --------------------------------------------------------------------------------------------
+
+    def entry(self, key: PartitionKey) -> OffsetEntry | None:
+        """The committed offset."""
+        if self._offsets and key in self._offsets:
+            return self._offsets[key]
+        return self._base.offsets.get(key)
+
+    @property
+    def emptied_ms(self) -> int:
+        """When the last member went."""
+        return self._emptied_ms
+
+    def keys_of_topic(self, topic_id: int) -> Iterator[PartitionKey]:
+        """Committed offsets of one topic."""
+        return (key for key in self._base.offsets if key[0] == topic_id)
+
+    def all_keys(self) -> list[PartitionKey]:
+        """All committed offsets, sorted: what is written must be the same on every broker."""
+        return sorted(self._base.offsets)
+
+    def write(self, key: PartitionKey, entry: OffsetEntry) -> None:
+        """Commit; `entry` stands at the partition's `next_offset`. Raises `GroupFull`."""
+        before = self.entry(key)
+        more = entry_cost(entry) - (entry_cost(before) if before else 0)
+        self._partition.check_room(more + (0 if self.before else 1_000))
+        self._partition.grown += more
+        self._offsets[key] = entry
+        self._partition.written.append(WrittenOffset(self.group_id, *key, entry, entry.time_ms))
+
+    def erase(self, key: PartitionKey, time_ms: int) -> None:
+        """Take the offset away, if there is one."""
+        before = self.entry(key)
+        if before is not None:
+            self._partition.grown -= entry_cost(before)
+            self._offsets[key] = None
+            self._partition.written.append(WrittenOffset(self.group_id, *key, None, max(time_ms, before.time_ms)))
+
+    def set_deleted_topic(self, name: str, deleted: tuple[int, int] | None) -> None:
+        """Remember the (topic id, time of deletion) of a topic that the group consumed. None forgets it."""
+        before = len(self._deleted_topics)
+        self._deleted_topics = self._deleted_topics.changed({name: deleted})
+        self._partition.grown += DELETED_TOPIC_COST * (len(self._deleted_topics) - before)
+
+    # -- outcome --------------------------------------------------------------------------------------------
+
+    def after(self) -> GroupState | None:
+        """The group as it is now; the one before when nothing has changed, None when it has vanished (O4)."""
+        base = self._base
+        unchanged = self.configs is base.configs and self._deleted_topics is base.deleted_topics
+        if unchanged and not self._members and not self._offsets:
+            return self.before
+        after = GroupState(
+            base.members.changed(self._members),
+            base.offsets.changed(self._offsets),
+            base.owners.changed(self._owners),
+            base.instances.changed(self._instances),
+            self.configs,
+            self._emptied_ms,
+            self._deleted_topics,
+        )
+        return after if len(after.members) or len(after.offsets) or len(after.deleted_topics) else None

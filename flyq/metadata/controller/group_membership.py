@@ -1,0 +1,159 @@
+"""Commands about a group's members and configuration (O4). Pure, as `controller` says."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetGroup, SetMember
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.image.group_configs import ASSIGNOR, MAX_MEMBERS, checked_group_configs, number_of
+from flyq.metadata.image.group_image import GroupsImage, MemberState, OffsetsPartition, PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import (
+    GroupFull,
+    InvalidConfig,
+    InvalidRequest,
+    MetadataConflict,
+    NotCoordinator,
+    NotReady,
+    UnknownGroup,
+    UnknownMember,
+    UnreleasedInstance,
+)
+from flyq.model.names import group_text
+
+
+def groups_of(image: MetadataImage) -> GroupsImage:
+    """Raises `NotReady` when there are none yet."""
+    if image.groups is None:
+        raise NotReady("groups are not set up yet: __consumer_offsets is to be created first")
+    return image.groups
+
+
+def coordinated(partition: OffsetsPartition, leader_epoch: int, index: int) -> PartitionDraft:
+    """The partition, for a command of the coordinator of `leader_epoch`. Raises `NotCoordinator` when it is not that
+    epoch any more: whatever an earlier coordinator has still under way is dead (O4)."""
+    if partition.leader_epoch != leader_epoch:
+        raise NotCoordinator(
+            f"partition {partition.number} of __consumer_offsets is in leader epoch {partition.leader_epoch}, not "
+            f"{leader_epoch}",
+            {"leader_epoch": partition.leader_epoch},
+        )
+    return PartitionDraft(partition, index)
+
+
+def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision:
+    """A new member, with nothing, or with what the static member before it had."""
+    partition = groups_of(image).partition_of(command.group)
+    draft = coordinated(partition, command.leader_epoch, index)
+    group = draft.group(command.group)
+    known = group.member(command.member)
+    if known is not None:
+        return (), Reply({"epoch": known.epoch})
+    began = group.member_count == 0
+    assigned = _inherited(group, command.instance, index)
+    most = number_of(group.configs, MAX_MEMBERS)
+    if group.member_count >= most:
+        raise GroupFull(f"the group has at most {most} members")
+    if began and command.assignor:
+        group.configs = {**group.configs, **checked_group_configs({ASSIGNOR: command.assignor})}
+    topics = _shared_topics(group, tuple(sorted(set(command.topics))))
+    group.set_member(
+        MemberState(
+            command.member,
+            index,
+            assigned,
+            topics,
+            command.rebalance_timeout_ms,
+            command.session_ms,
+            command.instance,
+            command.client_id,
+            command.host,
+        )
+    )
+    return draft.record(), Reply({"epoch": index})
+
+
+def _inherited(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[PartitionKey, int]:
+    """What the member of the same instance had, which is gone with that. Raises `UnreleasedInstance`."""
+    holder = None if instance is None else group.of_instance(instance)
+    if instance is None or holder is None:
+        return {}
+    if not holder.away:
+        raise UnreleasedInstance(
+            f"instance {group_text(instance):.100} is member {holder.member_id.hex()}, which has not left",
+            {"member": holder.member_id.hex()},
+        )
+    group.remove_member(holder, 0)
+    return dict.fromkeys(holder.assigned, epoch)
+
+
+def _shared_topics(group: GroupDraft, topics: tuple[str, ...]) -> tuple[str, ...]:
+    """The same tuple as another member's, where it is equal: members mostly subscribe to the same."""
+    first = next(iter(group.before.members.values()), None) if group.before else None
+    return first.topics if first is not None and first.topics == topics else topics
+
+
+def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision:
+    """Another assignment, and so another epoch. A partition that somebody else has is given to nobody: it changes
+    hands by a command that takes and one that gives."""
+    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = draft.group(command.group)
+    member = group.member(command.member)
+    if member is None or member.away:
+        raise UnknownMember(f"the group has no member {command.member.hex()}")
+    if member.epoch != command.previous:
+        raise MetadataConflict(
+            f"member {command.member.hex()} is in epoch {member.epoch}, not {command.previous}",
+            {"epoch": member.epoch},
+        )
+    assigned: dict[PartitionKey, int] = {}
+    for key in command.assigned:
+        owner = group.owner(key)
+        if owner is not None and owner != command.member:
+            raise MetadataConflict(f"partition {key[0]}/{key[1]} is still assigned to member {owner.hex()}")
+        if key in assigned:
+            raise InvalidRequest(f"partition {key[0]}/{key[1]} is named twice")
+        assigned[key] = member.assigned.get(key, index)
+    topics = member.topics if command.topics is None else _shared_topics(group, tuple(sorted(set(command.topics))))
+    group.set_member(msgspec.structs.replace(member, epoch=index, assigned=assigned, topics=topics))
+    return draft.record(), Reply({"epoch": index})
+
+
+def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> Decision:
+    """The member is gone, or (`away`) only its instance's name and assignment are left of it."""
+    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = draft.group(command.group)
+    member = group.member(command.member)
+    if member is None:
+        raise UnknownMember(f"the group has no member {command.member.hex()}")
+    if not command.away:
+        group.remove_member(member, command.time_ms)
+    elif member.instance is None:
+        raise InvalidRequest(f"member {command.member.hex()} is not static and cannot come back")
+    elif not member.away:
+        group.set_member(msgspec.structs.replace(member, away=True))
+    return draft.record(), Reply({"members": group.member_count})
+
+
+def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
+    """Compare-and-set of the group's configuration."""
+    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = draft.group(command.group)
+    if group.before is None:
+        raise UnknownGroup(f"there is no group {group_text(command.group):.300}")
+    present = group.configs
+    for key, value in (command.expected or {}).items():
+        if present.get(key) != value:
+            raise MetadataConflict(f"{key} of the group is {present.get(key)!r} now, not {value!r}; read it again")
+    added = checked_group_configs(command.set)
+    if both := sorted(set(added) & set(command.remove)):
+        raise InvalidConfig(f"{both[0]} cannot be set and removed by one command")
+    kept = {key: value for key, value in present.items() if key not in command.remove}
+    after = dict(sorted((kept | added).items()))
+    if after == dict(present):
+        return (), Reply({"configs": after})
+    group.configs = after
+    return draft.record(), Reply({"configs": after})

@@ -1,0 +1,214 @@
+"""Commands about committed offsets (O1, O4): each is one compare-and-set register. Pure, as `controller` says."""
+
+from __future__ import annotations
+
+from flyq.metadata.commands.group_commands import (
+    Commit,
+    CommitOffsets,
+    CommittedOffset,
+    DeleteGroup,
+    ExpireOffsets,
+    OffsetReset,
+    ResetOffsets,
+)
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.controller.group_membership import coordinated, groups_of
+from flyq.metadata.image.group_image import START_OFFSETS_LEVEL, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import (
+    OK_CODE,
+    GroupFull,
+    GroupHasMembers,
+    InvalidRequest,
+    NotOwner,
+    OffsetConflict,
+    StaleMemberEpoch,
+    UnknownGroup,
+    UnknownMember,
+    UnknownPartition,
+    UnknownTopicId,
+)
+from flyq.model.ids import START_MEMBER, PartitionId
+from flyq.model.limits import MAX_COMMIT_ENTRIES
+from flyq.model.names import group_text
+
+
+def commit_offsets(image: MetadataImage, index: int, command: CommitOffsets) -> Decision:
+    """O1. The reply tells for each commit and partition `[code, index of the entry that is there now]`."""
+    groups = groups_of(image)
+    if sum(len(commit.offsets) for commit in command.commits) > MAX_COMMIT_ENTRIES:
+        raise InvalidRequest(f"a command commits at most {MAX_COMMIT_ENTRIES} offsets")
+    drafts: dict[int, PartitionDraft] = {}
+    results = []
+    for commit in command.commits:
+        partition = groups.partition_of(commit.group)
+        draft = drafts.get(partition.number)
+        if draft is None:
+            draft = drafts[partition.number] = PartitionDraft(partition, index)
+        group = draft.group(commit.group)
+        results.append([_commit(image, draft, group, commit, wanted) for wanted in commit.offsets])
+    records = [record for _, draft in sorted(drafts.items()) for record in draft.record()]
+    return tuple(records), Reply({"results": results})
+
+
+def _commit(
+    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: Commit, wanted: CommittedOffset
+) -> tuple[int, int]:
+    key = (wanted.topic_id, wanted.partition)
+    current = group.entry(key)
+    there = current.index if current is not None else 0
+    if current is not None and current.member == commit.member and current.seq >= commit.seq:
+        return OK_CODE, there  # a retry: done, or overtaken by the same member's newer one
+    code = _missing(image, key) or (
+        _refused_member(group, commit, key)
+        if wanted.previous is None
+        else _refused_nonmember(image, group, commit, wanted.previous, current)
+    )
+    if code != OK_CODE:
+        return code, there
+    entry = OffsetEntry(
+        wanted.offset,
+        wanted.leader_epoch,
+        wanted.metadata,
+        commit.time_ms,
+        commit.member,
+        commit.seq,
+        draft.index,
+        draft.next_offset,
+    )
+    try:
+        group.write(key, entry)
+    except GroupFull:
+        return GroupFull.code, there
+    return OK_CODE, draft.index
+
+
+def _missing(image: MetadataImage, key: tuple[int, int]) -> int:
+    if image.topic_by_id(key[0]) is None:
+        return UnknownTopicId.code
+    return UnknownPartition.code if image.partition(PartitionId(*key)) is None else OK_CODE
+
+
+def _refused_member(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:
+    """Why the member may not commit there; `OK_CODE`: it may."""
+    member = group.member(commit.member)
+    if member is None or member.away:
+        return UnknownMember.code
+    since = member.assigned.get(key)
+    if since is None:
+        return NotOwner.code
+    return OK_CODE if since <= commit.epoch <= member.epoch else StaleMemberEpoch.code
+
+
+def _refused_nonmember(
+    image: MetadataImage, group: GroupDraft, commit: Commit, previous: int, current: OffsetEntry | None
+) -> int:
+    """A start offset never replaces an entry, and never makes a first commit fail."""
+    there = current.index if current is not None else 0
+    if image.feature_level >= START_OFFSETS_LEVEL:
+        if commit.member == START_MEMBER:
+            return OK_CODE if current is None else OffsetConflict.code
+        if previous == 0 and current is not None and current.member == START_MEMBER:
+            there = 0
+    return _refused_stranger(group, previous, there)
+
+
+def _refused_stranger(group: GroupDraft, previous: int, there: int) -> int:
+    """The same for a consumer without membership."""
+    if group.member_count:
+        return GroupHasMembers.code
+    return OK_CODE if previous == there else OffsetConflict.code
+
+
+def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> Decision:
+    """All or nothing. What an earlier member or consumer has under way does not come after it: members are gone, and
+    others compare."""
+    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = _without_members(draft, command.group)
+    for reset in command.offsets:
+        _reset(image, draft, group, reset, command.time_ms)
+    return draft.record(), Reply({"offsets": len(command.offsets), "index": index})
+
+
+def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset: OffsetReset, time_ms: int) -> None:
+    key = (reset.topic_id, reset.partition)
+    current = group.entry(key)
+    there = current.index if current is not None else 0
+    if reset.expected is not None and reset.expected != there:
+        raise OffsetConflict(
+            f"the offset of partition {key[0]}/{key[1]} was changed by command {there}, not {reset.expected}; "
+            "read it again",
+            {"index": there},
+        )
+    if reset.offset is None:
+        group.erase(key, time_ms)
+        return
+    if code := _missing(image, key):
+        kind = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
+        raise kind(f"there is no partition {key[0]}/{key[1]}")
+    group.write(
+        key,
+        OffsetEntry(reset.offset, reset.leader_epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset),
+    )
+
+
+def _without_members(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
+    group = draft.group(group_id)
+    if group.member_count:
+        raise GroupHasMembers(
+            f"group {group_text(group_id):.300} has {group.member_count} members; stop them first",
+            {"members": group.member_count},
+        )
+    return group
+
+
+def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Decision:
+    """A tombstone for each of its offsets."""
+    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = _without_members(draft, command.group)
+    if group.before is None:
+        raise UnknownGroup(f"there is no group {group_text(command.group):.300}")
+    for name in group.before.deleted_topics:
+        group.set_deleted_topic(name, None)
+    keys = group.all_keys()
+    for key in keys:
+        group.erase(key, command.time_ms)
+    return draft.record(), Reply({"offsets": len(keys)})
+
+
+def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> Decision:
+    """Each entry is judged again: it may have been committed, or its group joined, since the coordinator looked. An
+    offset's age counts from its commit, or from when its group emptied, whichever came later."""
+    groups = groups_of(image)
+    if command.partition >= len(groups.partitions):
+        raise InvalidRequest(f"__consumer_offsets has {len(groups.partitions)} partitions, none is {command.partition}")
+    partition = groups.partitions[command.partition]
+    draft = coordinated(partition, command.leader_epoch, index)
+    expired = 0
+    for group_id, *name in command.entries:
+        if groups.partition_of(group_id) is not partition:
+            continue
+        group, key = draft.group(group_id), (name[0], name[1])
+        entry = group.entry(key)
+        if entry is None or group.member_count or max(entry.time_ms, group.emptied_ms) >= command.before_ms:
+            continue
+        group.erase(key, command.time_ms)
+        expired += 1
+    _expire_deleted_topics(partition, draft, command)
+    below = min(command.tombstones_below, partition.next_offset)
+    oldest = next(iter(partition.tombstones), None)
+    if oldest is None or oldest.log_offset >= below:
+        below = 0
+    return draft.record(below), Reply({"expired": expired})
+
+
+def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
+    """An entry names a deleted topic by its former id."""
+    named = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
+    for group_id in sorted({group_id for group_id, _ in named}):
+        group = partition.groups.get(group_id)
+        for topic_id, name in group.expired_topics(command.before_ms).items() if group is not None else ():
+            if (group_id, topic_id) in named:
+                draft.group(group_id).set_deleted_topic(name, None)

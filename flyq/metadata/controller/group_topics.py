@@ -1,0 +1,95 @@
+"""What creating, growing and deleting a topic does to the groups that consume it.
+
+A new partition gets a start offset of 0 in the command that creates it, so no record can be written before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.image.group_image import START_OFFSETS_LEVEL, GroupState, OffsetEntry
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.records import Record
+from flyq.model.errors import GroupFull, InvalidRequest
+from flyq.model.ids import START_MEMBER
+
+MAX_START_OFFSETS = 100_000
+"""Of one command. More would stall every broker and could use up the space of all groups."""
+
+
+def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:
+    """Start the groups that consumed an earlier topic of this name at the beginning of the new one."""
+    if image.feature_level < START_OFFSETS_LEVEL:
+        return ()
+
+    def change(draft: PartitionDraft, group: GroupDraft) -> None:
+        group.set_deleted_topic(topic.name, None)
+        _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions)), topic.created_ms)
+
+    return _change_groups(image, index, lambda group: topic.name in group.deleted_topics, change, len(topic.partitions))
+
+
+def partitions_added(image: MetadataImage, index: int, topic: TopicState, total: int) -> tuple[Record, ...]:
+    """Start the groups that consume `topic` at the beginning of the partitions that it is about to get."""
+    if image.feature_level < START_OFFSETS_LEVEL:
+        return ()
+
+    def change(draft: PartitionDraft, group: GroupDraft) -> None:
+        # The command has no time. The new offsets expire together with the topic's others.
+        entries = filter(None, map(group.entry, group.keys_of_topic(topic.topic_id)))
+        time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
+        _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)
+
+    return _change_groups(image, index, lambda group: _consumes(group, topic), change, total - len(topic.partitions))
+
+
+def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: int) -> tuple[Record, ...]:
+    """Remove the topic's offsets (M7). Its groups remember the name, in case the topic is recreated."""
+
+    def change(draft: PartitionDraft, group: GroupDraft) -> None:
+        for key in sorted(group.keys_of_topic(topic.topic_id)):
+            group.erase(key, time_ms)
+        if image.feature_level >= START_OFFSETS_LEVEL:
+            group.set_deleted_topic(topic.name, (topic.topic_id, time_ms))
+
+    return _change_groups(image, index, lambda group: _consumes(group, topic), change)
+
+
+def _consumes(group: GroupState, topic: TopicState) -> bool:
+    """Subscribing is not enough: a group that never commits would return to its start offsets on every restart."""
+    return any(key[0] == topic.topic_id for key in group.offsets)
+
+
+def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:
+    with suppress(GroupFull):  # must not block topic changes; the consumers report it when they commit
+        for number in numbers:
+            entry = OffsetEntry(0, -1, b"", time_ms, START_MEMBER, 1, draft.index, draft.next_offset)
+            group.write((topic_id, number), entry)
+
+
+def _change_groups(
+    image: MetadataImage,
+    index: int,
+    is_affected: Callable[[GroupState], bool],
+    change: Callable[[PartitionDraft, GroupDraft], None],
+    new_partitions: int = 0,
+) -> tuple[Record, ...]:
+    affected = [
+        (partition, sorted(group_id for group_id, group in partition.groups.items() if is_affected(group)))
+        for partition in (image.groups.partitions if image.groups is not None else ())
+    ]
+    count = sum(len(group_ids) for _, group_ids in affected)
+    if count * new_partitions > MAX_START_OFFSETS:
+        raise InvalidRequest(
+            f"{new_partitions} new partitions for the topic's {count} consumer groups exceed the limit of "
+            f"{MAX_START_OFFSETS} start offsets per request; add partitions in smaller steps or delete unused groups"
+        )
+    records: list[Record] = []
+    for partition, group_ids in affected:
+        draft = PartitionDraft(partition, index)
+        for group_id in group_ids:
+            change(draft, draft.group(group_id))
+        records += draft.record()
+    return tuple(records)

@@ -1,0 +1,50 @@
+"""M0: what becomes of a partition when its in-sync set changes. The only place that elects a leader."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import msgspec
+
+from flyq.metadata.image.image import PartitionState
+
+
+def settle(
+    partition: PartitionState,
+    new_isr: Collection[int],
+    *,
+    min_insync: int,
+    fenced: Collection[int] = (),
+    unclean: int | None = None,
+) -> PartitionState:
+    """M0 `settle(newISR, unclean)`. `min_insync` is M; `unclean` is a broker whose copy may have lost something, which
+    the ELR may not keep. Nobody outside ISR and ELR is ever elected. Returns `partition` itself if nothing changes."""
+    known = {*partition.isr, *partition.elr}
+    isr = set(new_isr)
+    elr = set() if len(isr) >= min_insync else known - isr - {unclean}
+    leader = partition.leader
+    if leader not in isr or leader in fenced:
+        leader = _first(partition.replicas, isr, fenced)
+        if not isr and leader is None and (leader := _first(partition.replicas, elr, fenced)) is not None:
+            isr, elr = {leader}, elr - {leader}
+            if len(isr) >= min_insync:
+                elr = set()
+    settled = msgspec.structs.replace(
+        partition, isr=_ordered(partition, isr), elr=_ordered(partition, elr), leader=leader
+    )
+    if settled == partition:
+        return partition
+    return msgspec.structs.replace(
+        settled,
+        leader_epoch=partition.leader_epoch + (leader != partition.leader),
+        partition_epoch=partition.partition_epoch + 1,
+    )
+
+
+def _first(order: tuple[int, ...], members: Collection[int], fenced: Collection[int]) -> int | None:
+    return next((broker for broker in order if broker in members and broker not in fenced), None)
+
+
+def _ordered(partition: PartitionState, members: Collection[int]) -> tuple[int, ...]:
+    """In replica order, so that equal sets are equal tuples on every broker."""
+    return tuple(broker for broker in partition.replicas if broker in members)

@@ -1,0 +1,158 @@
+"""Commands about the leadership of partitions: ISR (M3), resign and drop (M4), unclean recovery (M5), preferred leader
+(M8). Lists travel in one command, each entry judged alone (M2). Pure, as `controller` says."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+import msgspec
+
+from flyq.metadata.commands.commands import (
+    AlterIsr,
+    DropReplica,
+    ElectPreferred,
+    IsrProposal,
+    LedPartition,
+    Resign,
+    UncleanRecover,
+)
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.brokers import recovered
+from flyq.metadata.controller.decision import Decision, settle_at
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.records import PartitionsChanged, Record
+from flyq.model.errors import MetadataConflict, NotEnoughReplicas, UnknownTopicId
+from flyq.model.ids import PartitionId
+
+Named = TypeVar("Named", IsrProposal, LedPartition)
+Judge = Callable[[PartitionState, int, Named], PartitionState]
+
+
+def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
+    """M3: applied at exactly the epochs that it names. A refused proposal uses up its partition epoch, so every copy
+    of it is dead."""
+
+    def judge(partition: PartitionState, min_insync: int, proposal: IsrProposal) -> PartitionState:
+        if (
+            proposal.leader_epoch != partition.leader_epoch
+            or proposal.partition_epoch != partition.partition_epoch
+            or partition.leader != command.broker_id
+        ):
+            return partition
+        changed = partition
+        if command.broker_id in proposal.isr and _may_join(image, partition, proposal):
+            changed = settle_at(image, partition, proposal.isr, min_insync)
+        if changed is not partition:
+            return changed
+        return msgspec.structs.replace(partition, partition_epoch=partition.partition_epoch + 1)
+
+    return _judge_each(image, command.proposals, judge)
+
+
+def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProposal) -> bool:
+    """Every added member is a replica, unfenced, and still in the life that the leader saw."""
+    if not set(proposal.isr) <= set(partition.replicas):
+        return False
+    for member in set(proposal.isr) - set(partition.isr):
+        broker = image.brokers.get(member)
+        if broker is None or broker.fenced or proposal.incarnations.get(str(member)) != broker.incarnation:
+            return False
+    return True
+
+
+def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
+    """M4: only when somebody else may lead."""
+
+    def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
+        if partition.leader != command.broker_id or partition.leader_epoch != named.leader_epoch:
+            return partition
+        others = {*partition.isr, *partition.elr} - {command.broker_id}
+        if not others - image.fenced:
+            return partition
+        isr = [member for member in partition.isr if member != command.broker_id]
+        return settle_at(image, partition, isr, min_insync)
+
+    return _judge_each(image, command.partitions, judge)
+
+
+def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Decision:
+    """M4: the damaged copy counts for nothing from now on. The leader epoch rises in any case, so that the broker can
+    see when its proposal was applied (S5)."""
+    broker = image.brokers.get(command.broker_id)
+    if broker is None or broker.incarnation != command.incarnation:
+        raise MetadataConflict(f"broker {command.broker_id} does not live incarnation {command.incarnation}")
+
+    def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
+        if command.broker_id not in partition.replicas or partition.leader_epoch != named.leader_epoch:
+            return partition
+        isr = [member for member in partition.isr if member != command.broker_id]
+        settled = settle_at(image, partition, isr, min_insync, unclean=command.broker_id)
+        if settled.leader_epoch != partition.leader_epoch:
+            return settled
+        return msgspec.structs.replace(
+            settled, leader_epoch=settled.leader_epoch + 1, partition_epoch=settled.partition_epoch + 1
+        )
+
+    return _judge_each(image, command.partitions, judge)
+
+
+def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
+    """M8: back to the first replica, if it is in sync and live."""
+
+    def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
+        first = partition.replicas[0]
+        if (
+            partition.leader_epoch != named.leader_epoch
+            or partition.leader == first
+            or first not in partition.isr
+            or first in image.fenced
+        ):
+            return partition
+        return msgspec.structs.replace(
+            partition,
+            leader=first,
+            leader_epoch=partition.leader_epoch + 1,
+            partition_epoch=partition.partition_epoch + 1,
+        )
+
+    return _judge_each(image, command.partitions, judge)
+
+
+def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -> Decision:
+    """M5: audited by being a command. Compare-and-set on everything that the operator saw."""
+    partition = image.partition(PartitionId(command.topic_id, command.partition))
+    if partition is None:
+        raise UnknownTopicId(f"there is no partition {command.topic_id}/{command.partition}")
+    broker = image.brokers.get(command.broker_id)
+    if partition.leader is not None:
+        raise MetadataConflict(f"broker {partition.leader} leads the partition: nothing is to be recovered")
+    if (partition.leader_epoch, partition.partition_epoch) != (command.leader_epoch, command.partition_epoch):
+        raise MetadataConflict("the partition has changed since it was looked at; look again")
+    if command.broker_id not in partition.replicas:
+        raise NotEnoughReplicas(f"broker {command.broker_id} has no replica of the partition")
+    if broker is None or broker.fenced or broker.incarnation != command.incarnation:
+        raise MetadataConflict(f"broker {command.broker_id} is not live in incarnation {command.incarnation}")
+    after = recovered(partition, command.broker_id)
+    return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"leader_epoch": after.leader_epoch})
+
+
+def _judge_each(image: MetadataImage, entries: Iterable[Named], judge: Judge[Named]) -> Decision:
+    """Each entry against what the entries before it have left; the reply tells which changed something."""
+    states: dict[PartitionId, PartitionState] = {}
+    results = []
+    for entry in entries:
+        partition_id = PartitionId(entry.topic_id, entry.partition)
+        before = states.get(partition_id) or image.partition(partition_id)
+        if before is None:
+            results.append(False)
+            continue
+        min_insync = image.min_insync(image.topics_by_id[entry.topic_id])
+        after = states[partition_id] = judge(before, min_insync, entry)
+        results.append(after is not before)
+    changed: dict[int, list[PartitionState]] = {}
+    for partition_id, state in sorted(states.items()):
+        if state is not image.partition(partition_id):
+            changed.setdefault(partition_id.topic_id, []).append(state)
+    records: list[Record] = [PartitionsChanged(topic_id, tuple(states)) for topic_id, states in changed.items()]
+    return tuple(records), Reply({"changed": results})

@@ -1,0 +1,59 @@
+"""Where replicas go (M7): a pure function of the brokers and of how many partitions there are."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flyq.metadata.image.image import BrokerState
+
+
+def place(brokers: Sequence[BrokerState], first: int, count: int, replication_factor: int) -> list[tuple[int, ...]]:
+    """Replicas of `count` partitions, the preferred leader in front. `replication_factor` <= number of brokers.
+
+    Leaders go round the ring of brokers, starting at place `first`, so that consecutive partitions (and topics, when
+    `first` counts on) have different leaders. Followers are the next on the ring behind a shift that grows with each
+    round, so that a broker's followers are spread too; brokers in racks not used yet come first. A broker that names
+    no rack is a rack of its own."""
+    ring = _ring(brokers)
+    size = len(ring)
+    placed = []
+    for number in range(first, first + count):
+        leader = ring[number % size]
+        shift = number // size % max(size - 1, 1)
+        others = [ring[(number + 1 + (shift + step) % (size - 1)) % size] for step in range(size - 1)]
+        placed.append(tuple(broker.broker_id for broker in _choose(leader, others, replication_factor)))
+    return placed
+
+
+def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> int:
+    """The `first` of `place`, from `at_least` on, at which the first leader is the next on the ring behind `leader`: a
+    topic that grows goes on round the ring."""
+    ids = [broker.broker_id for broker in _ring(brokers)]
+    after = (ids.index(leader) + 1) % len(ids) if leader in ids else 0
+    return at_least + (after - at_least) % len(ids)
+
+
+def _choose(leader: BrokerState, others: Sequence[BrokerState], count: int) -> list[BrokerState]:
+    chosen, racks = [leader], {_rack(leader)}
+    left = []
+    for broker in others:
+        if len(chosen) < count and _rack(broker) not in racks:
+            chosen.append(broker)
+            racks.add(_rack(broker))
+        else:
+            left.append(broker)
+    return chosen + left[: count - len(chosen)]
+
+
+def _ring(brokers: Sequence[BrokerState]) -> list[BrokerState]:
+    """By id, but dealt out rack by rack, so that neighbours are in different racks where that can be."""
+    racks: dict[tuple[int, str], list[BrokerState]] = {}
+    for broker in sorted(brokers, key=lambda b: b.broker_id):
+        racks.setdefault(_rack(broker), []).append(broker)
+    columns = list(racks.values())
+    deepest = max((len(column) for column in columns), default=0)
+    return [column[row] for row in range(deepest) for column in columns if row < len(column)]
+
+
+def _rack(broker: BrokerState) -> tuple[int, str]:
+    return (0, broker.rack) if broker.rack is not None else (1 + broker.broker_id, "")

@@ -1,0 +1,256 @@
+"""What commands about users, tokens, rules and quotas do. Pure, as `controller` says.
+
+Invariant: while security is on there is a super user, who exists and whom nothing keeps from changing rules. What would
+end that is refused, since nobody could undo it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
+from typing import Any
+
+import msgspec
+
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.commands.security_commands import (
+    SECURITY_LEVEL,
+    AclEntry,
+    AlterAcls,
+    AlterQuota,
+    AlterToken,
+    AlterUser,
+    CreateToken,
+    CreateUser,
+    DeleteToken,
+    DeleteUser,
+    Scram,
+    SwitchSecurity,
+)
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import SecurityChanged
+from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
+from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
+from flyq.model.security import (
+    ANONYMOUS,
+    EVERY_USER,
+    USER_PREFIX,
+    Acl,
+    Operation,
+    Quota,
+    ResourceKind,
+    ScramCredential,
+    SecurityView,
+    Token,
+    User,
+    check_pattern,
+    check_principal,
+    check_user_name,
+    user_principal,
+)
+
+EXPIRED_FOR_MS = 30 * 24 * 60 * 60 * 1000
+"""So long an expired token is still shown; then the next new one takes it away."""
+
+
+def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -> Decision:
+    """See the command."""
+    view = _view(image)
+    if command.first and view.index:
+        raise MetadataConflict("users and rules were set up before; log in with them")
+    changed: dict[str, Any] = {"enabled": command.enabled, "secret": view.secret or command.secret}
+    if command.super_user is not None:
+        name = check_user_name(command.super_user)
+        known = view.user(name)
+        created_ms = known.created_ms if known is not None else command.time_ms
+        changed["users"] = {**view.users, name: User(name, _credential(command.scram), created_ms, index)}
+        changed["acls"] = _with(view.acls, [_everything(user_principal(name))])
+    return _changed(view, index, {"enabled": command.enabled}, **changed)
+
+
+def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decision:
+    """Raises `UserExists`, `InvalidName`."""
+    view = _view(image)
+    name = check_user_name(command.name)
+    if view.user(name) is not None:
+        raise UserExists(f"there is a user {name}")
+    _check_room(view.users, MAX_USERS, "users")
+    user = User(name, _credential(command.scram), command.time_ms, index)
+    return _changed(view, index, users={**view.users, name: user})
+
+
+def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision:
+    """Connections that logged in with the old password have to do so again. Raises `UnknownUser`."""
+    view = _view(image)
+    user = msgspec.structs.replace(_user(view, command.name), scram=_credential(command.scram), changed_index=index)
+    return _changed(view, index, users={**view.users, user.name: user})
+
+
+def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decision:
+    """Raises `UnknownUser`."""
+    view = _view(image)
+    name = _user(view, command.name).name
+    principal = user_principal(name)
+    return _changed(
+        view,
+        index,
+        users=_without(view.users, name),
+        tokens={token_id: token for token_id, token in view.tokens.items() if token.principal != principal},
+        acls=tuple(acl for acl in view.acls if acl.principal != principal),
+        quotas=_without(view.quotas, principal),
+    )
+
+
+def create_token(image: MetadataImage, index: int, command: CreateToken) -> Decision:
+    """Raises `UnknownUser`, and `MetadataConflict` for an id that is taken."""
+    view = _view(image)
+    principal = user_principal(_user(view, command.user).name)
+    if view.token(command.token_id) is not None:
+        raise MetadataConflict(f"there is a token {command.token_id}; make another id")
+    oldest = command.time_ms - EXPIRED_FOR_MS
+    tokens = {key: token for key, token in view.tokens.items() if not 0 < token.expires_ms < oldest}
+    _check_room(tokens, MAX_TOKENS, "tokens")
+    tokens[command.token_id] = Token(
+        command.token_id,
+        principal,
+        command.hash,
+        tuple(command.scopes),
+        command.expires_ms,
+        command.time_ms,
+        command.note,
+    )
+    return _changed(view, index, tokens=tokens)
+
+
+def alter_token(image: MetadataImage, index: int, command: AlterToken) -> Decision:
+    """Raises `UnknownToken`."""
+    view = _view(image)
+    wanted = {
+        "expires_ms": command.expires_ms,
+        "scopes": None if command.scopes is None else tuple(command.scopes),
+        "note": command.note,
+    }
+    changes = {field: value for field, value in wanted.items() if value is not None}
+    token = msgspec.structs.replace(_token(view, command.token_id), **changes)
+    return _changed(view, index, tokens={**view.tokens, token.token_id: token})
+
+
+def delete_token(image: MetadataImage, index: int, command: DeleteToken) -> Decision:
+    """Raises `UnknownToken`."""
+    view = _view(image)
+    return _changed(view, index, tokens=_without(view.tokens, _token(view, command.token_id).token_id))
+
+
+def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision:
+    """Reply: how many were `added` and `removed`. Raises `InvalidName`."""
+    view = _view(image)
+    unwanted = set(map(_acl, command.remove))
+    kept = tuple(acl for acl in view.acls if acl not in unwanted) if unwanted else view.acls
+    acls = _with(kept, map(_acl, command.add))
+    if len(acls) > MAX_ACLS:
+        raise InvalidRequest(f"a cluster has at most {MAX_ACLS} rules; prefixes and * say the same with fewer")
+    reply = {"added": len(acls) - len(kept), "removed": len(view.acls) - len(kept)}
+    return _changed(view, index, reply, acls=acls) if acls != view.acls else ((), Reply(reply))
+
+
+def alter_quota(image: MetadataImage, index: int, command: AlterQuota) -> Decision:
+    """Reply: the `limits` that are set now."""
+    view = _view(image)
+    known = view.quotas.get(command.subject)
+    present = dict(known.limits) if known is not None else {}
+    limits = {name: value for name, value in present.items() if name not in command.remove} | command.set
+    limits = dict(sorted(limits.items()))
+    if limits == present:
+        return (), Reply({"limits": limits})
+    quotas = _without(view.quotas, command.subject)
+    if limits:
+        _check_room(quotas, MAX_QUOTAS, "quotas")
+        quotas[command.subject] = Quota(command.subject, MappingProxyType(limits))
+    return _changed(view, index, {"limits": limits}, quotas=quotas)
+
+
+# -- parts ------------------------------------------------------------------------------------------------
+
+
+def _view(image: MetadataImage) -> SecurityView:
+    """What is set now. Raises `InvalidRequest` while an older broker may have to follow (M9)."""
+    if image.feature_level < SECURITY_LEVEL:
+        raise InvalidRequest(f"users and rules need feature level {SECURITY_LEVEL}, not {image.feature_level}")
+    return image.security
+
+
+def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = None, **changed: Any) -> Decision:
+    for field, value in changed.items():
+        if isinstance(value, dict):
+            changed[field] = MappingProxyType(value)
+    after = msgspec.structs.replace(view, index=index, **changed)
+    if after.enabled and not super_users(after):
+        raise InvalidRequest(
+            "nobody would be left who may do everything, and nobody could change that; first allow another user "
+            "all on all *"
+        )
+    return (SecurityChanged(after),), Reply(dict(reply or {}))
+
+
+def super_users(view: SecurityView) -> set[str]:
+    """Principals that a rule allows everything, and none denies to change rules. A user who is not there is none of
+    them: nobody can log in as him. Whether security is on does not matter."""
+    allowed, denied = set(), set()
+    for acl in view.acls:
+        if acl.allow and acl.resource_kind is ResourceKind.ALL and acl.operation is Operation.ALL:
+            allowed.add(acl.principal)
+        elif (
+            not acl.allow
+            and acl.resource_kind in (ResourceKind.ALL, ResourceKind.CLUSTER)
+            and acl.operation in (Operation.ALL, Operation.ALTER)
+        ):
+            denied.add(acl.principal)
+    found = {ANONYMOUS} & allowed
+    if EVERY_USER not in denied:
+        named = map(user_principal, view.users) if EVERY_USER in allowed else allowed - {ANONYMOUS}
+        found |= {principal for principal in named if principal.removeprefix(USER_PREFIX) in view.users}
+    return found - denied
+
+
+def _everything(principal: str) -> Acl:
+    return Acl(principal, Operation.ALL, ResourceKind.ALL, "*")
+
+
+def _with(acls: tuple[Acl, ...], more: Iterable[Acl]) -> tuple[Acl, ...]:
+    """Sorted, each once."""
+    known = set(acls)
+    return tuple(sorted([*acls, *{acl for acl in more if acl not in known}]))  # cheap: most of it is in order
+
+
+def _without(items: Mapping[str, Any], key: str) -> dict[str, Any]:
+    return {name: item for name, item in items.items() if name != key}
+
+
+def _check_room(items: Mapping[str, object], most: int, what: str) -> None:
+    if len(items) >= most:
+        raise InvalidRequest(f"a cluster has at most {most} {what}; delete some first")
+
+
+def _user(view: SecurityView, name: str) -> User:
+    user = view.user(name)
+    if user is None:
+        raise UnknownUser(f"there is no user {name[:100]!r}")
+    return user
+
+
+def _token(view: SecurityView, token_id: str) -> Token:
+    token = view.token(token_id)
+    if token is None:
+        raise UnknownToken(f"there is no token {token_id}")
+    return token
+
+
+def _credential(scram: Scram | None) -> ScramCredential | None:
+    return None if scram is None else ScramCredential(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
+
+
+def _acl(entry: AclEntry) -> Acl:
+    check_principal(entry.principal, every=True)
+    check_pattern(entry.resource_kind, entry.pattern, entry.prefix)
+    return Acl(entry.principal, entry.operation, entry.resource_kind, entry.pattern, entry.prefix, entry.allow)

@@ -1,0 +1,133 @@
+"""Commands about topics (M7, and M5 for min.insync.replicas). Pure, as `controller` says."""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+
+import msgspec
+
+from flyq.metadata.commands.commands import AddPartitions, AlterTopicConfigs, CreateTopic, DeleteTopic
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.configs import altered_configs, checked_configs
+from flyq.metadata.controller.decision import Decision, changed_partitions, settle_at
+from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
+from flyq.metadata.controller.isr_change import settle
+from flyq.metadata.controller.placement import place, place_behind
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState, min_insync_of
+from flyq.metadata.image.records import ConfigsChanged, PartitionsAdded, Record, TopicCreated, TopicDeleted
+from flyq.model.errors import (
+    InternalTopic,
+    InvalidPartitions,
+    InvalidReplicationFactor,
+    MetadataConflict,
+    NotEnoughBrokers,
+    TopicExists,
+    UnknownTopicId,
+)
+from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
+from flyq.model.names import check_topic_name, is_internal
+
+
+def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Decision:
+    """M7: topic_id := index; fails if the name lives."""
+    name = check_topic_name(command.name)
+    if is_internal(name):
+        raise InternalTopic(f"topic names that start with two underscores are FlyQ's own: {name!r}")
+    if (living := image.topic(name)) is not None:
+        raise TopicExists(f"topic {name!r} exists already", {"topic_id": living.topic_id})
+    if not 1 <= command.partitions <= MAX_PARTITIONS_PER_TOPIC:
+        raise InvalidPartitions(f"a topic has 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {command.partitions}")
+    _check_cluster_room(image, command.partitions)
+    brokers = len(image.brokers)
+    if not 1 <= command.replication_factor <= brokers:
+        raise InvalidReplicationFactor(
+            f"the replication factor must be from 1 to {brokers} (brokers there are), not {command.replication_factor}"
+        )
+    configs = MappingProxyType(checked_configs(command.configs))
+    shell = TopicState(name, index, configs, (), command.time_ms)
+    ring = list(image.brokers.values())
+    replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
+    topic = msgspec.structs.replace(shell, partitions=_new_partitions(image, shell, 0, replicas))
+    offsets = topic_created(image, index, topic)
+    return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
+
+
+def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
+    topic = _changeable(image, command.topic_id)
+    offsets = topic_deleted(image, index, topic, command.time_ms)
+    return (TopicDeleted(topic.topic_id), *offsets), Reply({"topic_id": topic.topic_id})
+
+
+def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
+    """Compare-and-set; a changed min.insync.replicas settles every partition in the same command (M5)."""
+    topic = _living(image, command.topic_id)
+    configs = altered_configs(topic.configs, command, f"topic {topic.name!r}")
+    if configs == topic.configs:
+        return (), Reply({"configs": configs})
+    changed = msgspec.structs.replace(topic, configs=configs)
+    records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]
+    min_insync = image.min_insync(changed)
+    if min_insync != image.min_insync(topic):
+        records += changed_partitions(topic, [settle_at(image, p, p.isr, min_insync) for p in topic.partitions])
+    return tuple(records), Reply({"configs": configs})
+
+
+def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> Decision:
+    topic = _changeable(image, command.topic_id)
+    count = len(topic.partitions)
+    if count != command.expected_count:
+        raise MetadataConflict(
+            f"topic {topic.name!r} has {count} partitions now, not {command.expected_count}; read it again",
+            {"partitions": count},
+        )
+    if not count < command.count_total <= MAX_PARTITIONS_PER_TOPIC:
+        raise InvalidPartitions(
+            f"topic {topic.name!r} has {count} partitions and can grow to {MAX_PARTITIONS_PER_TOPIC}; "
+            f"{command.count_total} cannot be used"
+        )
+    _check_cluster_room(image, command.count_total - count)
+    brokers = list(image.brokers.values())
+    first = place_behind(brokers, topic.partitions[-1].replicas[0], image.partition_count)
+    replicas = place(brokers, first, command.count_total - count, topic.replication_factor)
+    partitions = _new_partitions(image, topic, count, replicas)
+    offsets = partitions_added(image, index, topic, command.count_total)
+    return (PartitionsAdded(topic.topic_id, partitions), *offsets), Reply({"partitions": command.count_total})
+
+
+def _new_partitions(
+    image: MetadataImage, topic: TopicState, first: int, placed: list[tuple[int, ...]]
+) -> tuple[PartitionState, ...]:
+    """M7: ISR := replicas, then settle(unfenced replicas); so the first leader epoch is 1."""
+    fenced, configs = image.fenced, image.effective_configs(topic)
+    made = []
+    for number, replicas in enumerate(placed, first):
+        unfenced = [broker for broker in replicas if broker not in fenced]
+        if not unfenced:
+            raise NotEnoughBrokers(f"no broker of {list(replicas)} is live; partition {number} would have no leader")
+        blank = PartitionState(topic.topic_id, number, replicas, replicas, (), None, 0, 0)
+        made.append(settle(blank, unfenced, min_insync=min_insync_of(configs, len(replicas)), fenced=fenced))
+    return tuple(made)
+
+
+def _living(image: MetadataImage, topic_id: int) -> TopicState:
+    topic = image.topic_by_id(topic_id)
+    if image.groups is not None and image.groups.topic_id == topic_id:
+        raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is FlyQ's own and cannot be changed")
+    if topic is None:
+        raise UnknownTopicId(f"there is no topic of id {topic_id}; it was deleted, or made again under its name")
+    return topic
+
+
+def _changeable(image: MetadataImage, topic_id: int) -> TopicState:
+    topic = _living(image, topic_id)
+    if is_internal(topic.name):
+        raise InternalTopic(f"topic {topic.name!r} is FlyQ's own and cannot be changed")
+    return topic
+
+
+def _check_cluster_room(image: MetadataImage, more: int) -> None:
+    if image.partition_count + more > MAX_PARTITIONS_PER_CLUSTER:
+        raise InvalidPartitions(
+            f"the cluster has {image.partition_count} partitions, {more} more would exceed {MAX_PARTITIONS_PER_CLUSTER}"
+        )

@@ -1,0 +1,116 @@
+"""What a broker has to act on when metadata changes: the difference of two images, cheap when the records say where."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.metadata.image.records import Record, TopicCreated, TopicRecord
+
+
+class Placed(NamedTuple):
+    """A partition and its topic."""
+
+    topic: TopicState
+    partition: PartitionState
+
+
+class Moved(NamedTuple):
+    """A partition whose replicas, leader, ISR, ELR or epochs changed."""
+
+    topic: TopicState
+    before: PartitionState
+    after: PartitionState
+
+
+class Delta(NamedTuple):
+    """By topic id and partition number. `vanished` shows the last state of what is gone; `reconfigured` holds the new
+    state of topics that were there before; `brokers` the ids whose registration changed."""
+
+    appeared: tuple[Placed, ...]
+    vanished: tuple[Placed, ...]
+    moved: tuple[Moved, ...]
+    reconfigured: tuple[TopicState, ...]
+    brokers: tuple[int, ...]
+
+    def on_broker(self, broker_id: int) -> Delta:
+        """What concerns the replicas that this broker has or had."""
+        return Delta(
+            tuple(p for p in self.appeared if broker_id in p.partition.replicas),
+            tuple(p for p in self.vanished if broker_id in p.partition.replicas),
+            tuple(m for m in self.moved if broker_id in m.before.replicas or broker_id in m.after.replicas),
+            tuple(t for t in self.reconfigured if any(broker_id in p.replicas for p in t.partitions)),
+            self.brokers,
+        )
+
+
+def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable[Record] | None = None) -> Delta:
+    """What changed from `before` to `after`. With the `records` that led there, only what they name is looked at;
+    without (after a restart or an installed snapshot), everything is."""
+    everywhere = records is None or before.configs != after.configs
+    topic_ids = {*before.topics_by_id, *after.topics_by_id} if everywhere else _named(records or ())
+    appeared: list[Placed] = []
+    vanished: list[Placed] = []
+    moved: list[Moved] = []
+    reconfigured: list[TopicState] = []
+    for topic_id in sorted(topic_ids):
+        old, new = before.topics_by_id.get(topic_id), after.topics_by_id.get(topic_id)
+        if old is not None and new is not None and before.effective_configs(old) != after.effective_configs(new):
+            reconfigured.append(new)
+        if old is new:
+            continue
+        _compare(old, new, appeared, vanished, moved)
+    brokers = [
+        broker_id
+        for broker_id in sorted({*before.brokers, *after.brokers})
+        if (old_one := before.brokers.get(broker_id)) is not (new_one := after.brokers.get(broker_id))
+        and old_one != new_one
+    ]
+    return Delta(tuple(appeared), tuple(vanished), tuple(moved), tuple(reconfigured), tuple(brokers))
+
+
+def _compare(
+    old: TopicState | None,
+    new: TopicState | None,
+    appeared: list[Placed],
+    vanished: list[Placed],
+    moved: list[Moved],
+) -> None:
+    """Partitions are never removed from a living topic, so those both have are the first ones of each."""
+    olds = old.partitions if old is not None else ()
+    news = new.partitions if new is not None else ()
+    if new is not None:
+        moved += [Moved(new, a, b) for a, b in zip(olds, news, strict=False) if a is not b and a != b]
+        appeared += [Placed(new, partition) for partition in news[len(olds) :]]
+    if old is not None:
+        vanished += [Placed(old, partition) for partition in olds[len(news) :]]
+
+
+def joined(deltas: Iterable[Delta], most: int) -> list[Delta]:
+    """The same changes in fewer pieces: what follows each other without anything vanishing is one, of `most` partitions
+    that appear, or a few more."""
+    found: list[Delta] = []
+    for delta in deltas:
+        last = found[-1] if found else None
+        if last is None or last.vanished or delta.vanished or len(last.appeared) >= most:
+            found.append(delta)
+        else:
+            found[-1] = Delta(
+                last.appeared + delta.appeared,
+                (),
+                last.moved + delta.moved,
+                last.reconfigured + delta.reconfigured,
+                tuple(sorted({*last.brokers, *delta.brokers})),
+            )
+    return found
+
+
+def _named(records: Iterable[Record]) -> set[int]:
+    found = set()
+    for record in records:
+        if isinstance(record, TopicCreated):
+            found.add(record.topic.topic_id)
+        elif isinstance(record, TopicRecord):
+            found.add(record.topic_id)
+    return found

@@ -1,0 +1,149 @@
+"""Consumer groups and their offsets as immutable values (O1-O5); a change shares what it does not touch.
+
+Groups live in partitions of `__consumer_offsets`, each with a coordinator and a log whose offsets are counted here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import TypeAlias
+from zlib import crc32
+
+import msgspec
+
+from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
+
+OFFSETS_TOPIC = "__consumer_offsets"
+
+START_OFFSETS_LEVEL = 4
+"""The feature level from which groups get start offsets for new partitions and remember deleted topics."""
+
+DELETED_TOPIC_COST = 320
+"""Bytes counted for a deleted topic's name: no more than the one offset that it replaces."""
+
+PartitionKey: TypeAlias = tuple[int, int]
+"""(topic id, partition): a plain tuple, which the garbage collector leaves alone."""
+
+
+class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
+    """A committed offset: the newest record of its key in the log, at `log_offset`. `member` and `seq` are the commit's
+    (O1; empty after a reset), `index` is the command that wrote it."""
+
+    offset: int
+    leader_epoch: int
+    metadata: bytes
+    time_ms: int
+    member: bytes
+    seq: int
+    index: int
+    log_offset: int
+
+
+class MemberState(msgspec.Struct, frozen=True):
+    """A member (O4). `assigned`: partition -> the member epoch since which it may commit there. `away`: a static
+    member that left with -2; it may not commit, and only a member of the same instance takes its place. `session_ms`
+    never changes: a later coordinator must not wait for less than an earlier one has promised."""
+
+    member_id: bytes
+    epoch: int
+    assigned: Mapping[PartitionKey, int]
+    topics: tuple[str, ...]
+    rebalance_timeout_ms: int
+    session_ms: int
+    instance: bytes | None = None
+    client_id: str = ""
+    host: str = ""
+    away: bool = False
+
+
+NO_MEMBERS: Buckets[bytes, MemberState] = Buckets()
+NO_NAMES: Buckets[bytes, bytes] = Buckets()
+NO_OWNERS: Buckets[PartitionKey, bytes] = Buckets()
+NO_OFFSETS: Buckets[PartitionKey, OffsetEntry] = Buckets()
+NO_DELETED_TOPICS: Buckets[str, tuple[int, int]] = Buckets()
+NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
+
+
+class GroupState(msgspec.Struct, frozen=True):
+    """One group. `owners` is `assigned` of all members the other way round, `instances` static members by their name.
+    `emptied_ms`: when the last member went; 0 = there never was one. `deleted_topics`: name -> (topic id, time of
+    deletion) of the topics that the group consumed and that have not been recreated."""
+
+    members: Buckets[bytes, MemberState] = NO_MEMBERS
+    offsets: Buckets[PartitionKey, OffsetEntry] = NO_OFFSETS
+    owners: Buckets[PartitionKey, bytes] = NO_OWNERS
+    instances: Buckets[bytes, bytes] = NO_NAMES
+    configs: Mapping[str, str] = NO_CONFIGS
+    emptied_ms: int = 0
+    deleted_topics: Buckets[str, tuple[int, int]] = NO_DELETED_TOPICS
+
+    def subscribes_to(self, topic: str) -> bool:
+        """Whether any member subscribes to the topic."""
+        return any(topic in member.topics for member in self.members.values())
+
+    def expired_topics(self, before_ms: int) -> dict[int, str]:
+        """Return the deleted topics, by id, that no member has needed since `before_ms`."""
+        return {
+            topic_id: name
+            for name, (topic_id, time_ms) in self.deleted_topics.items()
+            if max(time_ms, self.emptied_ms) < before_ms and not self.subscribes_to(name)
+        }
+
+
+class OffsetsPartition(msgspec.Struct, frozen=True):
+    """A partition of `__consumer_offsets`. `epochs`: (leader epoch, first log offset), rising. `size`: what its groups
+    cost in memory, by `cost`."""
+
+    number: int
+    coordinator: int | None
+    leader_epoch: int
+    next_offset: int = 0
+    epochs: tuple[tuple[int, int], ...] = ()
+    groups: Buckets[bytes, GroupState] = Buckets()
+    tombstones: Tombstones = NO_TOMBSTONES
+    size: int = 0
+
+
+class GroupsImage(msgspec.Struct, frozen=True):
+    """All groups. `topic_id` is that of `__consumer_offsets`."""
+
+    topic_id: int
+    partitions: tuple[OffsetsPartition, ...]
+
+    def partition_of(self, group: bytes) -> OffsetsPartition:
+        """Where the group lives (O5)."""
+        return self.partitions[crc32(group) % len(self.partitions)]
+
+    def group(self, group: bytes) -> GroupState | None:
+        """The group, if it has members, offsets or deleted topics."""
+        return self.partition_of(group).groups.get(group)
+
+    def with_partitions(self, changed: Mapping[int, OffsetsPartition]) -> GroupsImage:
+        """This with other partitions in place of those of their numbers."""
+        partitions = tuple(changed.get(partition.number, partition) for partition in self.partitions)
+        return GroupsImage(self.topic_id, partitions)
+
+
+def entry_cost(entry: OffsetEntry) -> int:
+    """Bytes that one committed offset is counted as."""
+    return 320 + len(entry.metadata)
+
+
+def member_cost(member: MemberState) -> int:
+    """Bytes that one member is counted as."""
+    names = len(member.member_id) + len(member.instance or b"") + len(member.client_id) + len(member.host)
+    return 1_000 + 2 * names + 250 * len(member.assigned) + sum(80 + len(topic) for topic in member.topics)
+
+
+def group_cost(group_id: bytes, group: GroupState) -> int:
+    """Bytes that a group is counted as, without its members and offsets."""
+    return 800 + 2 * len(group_id) + sum(120 + len(key) + len(value) for key, value in group.configs.items())
+
+
+def whole_cost(group_id: bytes, group: GroupState) -> int:
+    """The group with all that it has."""
+    members = sum(member_cost(member) for member in group.members.values())
+    offsets = sum(entry_cost(entry) for entry in group.offsets.values())
+    return group_cost(group_id, group) + members + offsets + DELETED_TOPIC_COST * len(group.deleted_topics)

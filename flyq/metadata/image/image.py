@@ -1,0 +1,233 @@
+"""The cluster's metadata as one immutable value. Only `replay` makes a new one; everything else reads.
+
+A new image shares what did not change: a change costs one copy of a dictionary of topics, never of the partitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from types import MappingProxyType
+from typing import Any
+
+import msgspec
+
+from flyq.metadata.image.group_image import GroupsImage
+from flyq.model.ids import PartitionId
+from flyq.model.security import NO_SECURITY, SecurityView
+from flyq.model.topic_config import TopicConfig
+
+_MIN_INSYNC = "min.insync.replicas"
+_DEFAULT_MIN_INSYNC = TopicConfig().min_insync_replicas
+
+
+class Endpoint(msgspec.Struct, frozen=True):
+    """Where a broker listens for one purpose."""
+
+    host: str
+    port: int
+
+
+class BrokerState(msgspec.Struct, frozen=True):
+    """One registered broker (M1, M2). `endpoints` by purpose: `client`, later `peer` and `raft`."""
+
+    broker_id: int
+    incarnation: int
+    nonce: bytes
+    endpoints: Mapping[str, Endpoint]
+    rack: str | None = None
+    fenced: bool = False
+    level: int = 1
+    """Highest feature level that it speaks (M9)."""
+
+
+class PartitionState(msgspec.Struct, frozen=True):
+    """One partition (TP of REPLICATION 0). `leader` is in `isr` or None; `isr` and `elr` share no member (I11)."""
+
+    topic_id: int
+    partition: int
+    replicas: tuple[int, ...]
+    isr: tuple[int, ...]
+    elr: tuple[int, ...]
+    leader: int | None
+    leader_epoch: int
+    partition_epoch: int
+    recovery_epoch: int = -1
+    """Leader epoch of the last election that may have lost records (M1, M5); -1 = none ever."""
+    data_loss_possible: bool = False
+
+    @property
+    def id(self) -> PartitionId:
+        """Its name among brokers."""
+        return PartitionId(self.topic_id, self.partition)
+
+
+class TopicState(msgspec.Struct, frozen=True):
+    """One topic. `configs` are canonical strings of what was set, defaults left out; `partitions[i]` has number i."""
+
+    name: str
+    topic_id: int
+    configs: Mapping[str, str]
+    partitions: tuple[PartitionState, ...]
+    created_ms: int = 0
+
+    @property
+    def replication_factor(self) -> int:
+        """Replicas of each partition."""
+        return len(self.partitions[0].replicas)
+
+
+def min_insync_of(configs: Mapping[str, str], replication_factor: int) -> int:
+    """M for a topic of these canonical configurations."""
+    return min(int(configs.get(_MIN_INSYNC, _DEFAULT_MIN_INSYNC)), replication_factor)
+
+
+class ProducerIds(msgspec.Struct, frozen=True):
+    """M6. Ids below `next_id` are given out. `epochs` holds the current epoch of ids whose epoch was raised, in the
+    order of their last raise; the oldest are forgotten, a raise of a forgotten id gives a new id."""
+
+    next_id: int = 0
+    epochs: Mapping[int, int] = MappingProxyType({})
+
+
+class MetadataImage:
+    """All of it, as it was after the command `index` (the last one that changed something; 0 = none)."""
+
+    def __init__(
+        self,
+        cluster_id: str,
+        *,
+        index: int = 0,
+        brokers: Mapping[int, BrokerState] | None = None,
+        topics_by_name: Mapping[str, TopicState] | None = None,
+        topics_by_id: Mapping[int, TopicState] | None = None,
+        partition_count: int = 0,
+        configs: Mapping[str, str] | None = None,
+        producers: ProducerIds | None = None,
+        feature_level: int = 1,
+        groups: GroupsImage | None = None,
+        security: SecurityView = NO_SECURITY,
+    ) -> None:
+        self.cluster_id = cluster_id
+        self.index = index
+        self.brokers: Mapping[int, BrokerState] = MappingProxyType(dict(brokers or {}))
+        self.topics_by_name = topics_by_name if topics_by_name is not None else {}
+        self.topics_by_id = topics_by_id if topics_by_id is not None else {}
+        self.partition_count = partition_count
+        self.configs: Mapping[str, str] = MappingProxyType(dict(configs or {}))
+        """Cluster-wide values of topic configurations; a topic's own stand above them."""
+        self.producers = producers or ProducerIds()
+        self.feature_level = feature_level
+        self.groups = groups
+        """Consumer groups; None before `__consumer_offsets` was created (O5)."""
+        self.security = security
+        """The same object as long as none of it changes."""
+
+    def _but(self, index: int, **changed: Any) -> MetadataImage:
+        """This image after `index`, with some parts replaced."""
+        parts: dict[str, Any] = {
+            "brokers": self.brokers,
+            "topics_by_name": self.topics_by_name,
+            "topics_by_id": self.topics_by_id,
+            "partition_count": self.partition_count,
+            "configs": self.configs,
+            "producers": self.producers,
+            "feature_level": self.feature_level,
+            "groups": self.groups,
+            "security": self.security,
+        }
+        return MetadataImage(self.cluster_id, index=index, **(parts | changed))
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, MetadataImage):
+            return NotImplemented
+        return (
+            self.cluster_id == other.cluster_id
+            and self.index == other.index
+            and self.brokers == other.brokers
+            and self.topics_by_id == other.topics_by_id
+            and self.configs == other.configs
+            and self.producers == other.producers
+            and self.feature_level == other.feature_level
+            and self.groups == other.groups
+            and self.security == other.security
+        )
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def topic(self, name: str) -> TopicState | None:
+        """The living topic of this name."""
+        return self.topics_by_name.get(name)
+
+    def topic_by_id(self, topic_id: int) -> TopicState | None:
+        """The topic, unless it was deleted."""
+        return self.topics_by_id.get(topic_id)
+
+    def partition(self, partition_id: PartitionId) -> PartitionState | None:
+        """The partition, unless its topic was deleted or has fewer."""
+        topic = self.topics_by_id.get(partition_id.topic_id)
+        if topic is None or not 0 <= partition_id.partition < len(topic.partitions):
+            return None
+        return topic.partitions[partition_id.partition]
+
+    @cached_property
+    def topics(self) -> tuple[str, ...]:
+        """All names, sorted."""
+        return tuple(sorted(self.topics_by_name))
+
+    @cached_property
+    def fenced(self) -> frozenset[int]:
+        """Brokers that may not lead."""
+        return frozenset(broker.broker_id for broker in self.brokers.values() if broker.fenced)
+
+    def effective_configs(self, topic: TopicState) -> dict[str, str]:
+        """The topic's values over the cluster's; what neither sets has its built-in default."""
+        return {**self.configs, **topic.configs}
+
+    def min_insync(self, topic: TopicState) -> int:
+        """M of REPLICATION: replicas that acks=all needs, at most the replication factor."""
+        return min_insync_of(self.effective_configs(topic), topic.replication_factor)
+
+    def with_broker(self, index: int, broker: BrokerState) -> MetadataImage:
+        """This image with `broker` in place of the one of its id."""
+        return self._but(index, brokers={**self.brokers, broker.broker_id: broker})
+
+    def with_topic(self, index: int, topic: TopicState) -> MetadataImage:
+        """This image with `topic` added, or in place of the one of its id."""
+        return self.with_topics(index, (topic,))
+
+    def with_topics(self, index: int, topics: Iterable[TopicState]) -> MetadataImage:
+        """The same for many, with one copy."""
+        by_name, by_id, count = dict(self.topics_by_name), dict(self.topics_by_id), self.partition_count
+        for topic in topics:
+            before = by_id.get(topic.topic_id)
+            count += len(topic.partitions) - (len(before.partitions) if before else 0)
+            by_name[topic.name] = by_id[topic.topic_id] = topic
+        return self._but(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
+
+    def without_topic(self, index: int, topic: TopicState) -> MetadataImage:
+        """This image without `topic`, which it holds."""
+        by_name, by_id = dict(self.topics_by_name), dict(self.topics_by_id)
+        del by_name[topic.name], by_id[topic.topic_id]
+        count = self.partition_count - len(topic.partitions)
+        return self._but(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
+
+    def with_configs(self, index: int, configs: Mapping[str, str]) -> MetadataImage:
+        """This image with other cluster-wide configurations."""
+        return self._but(index, configs=configs)
+
+    def with_producers(self, index: int, producers: ProducerIds) -> MetadataImage:
+        """This image after producer ids or epochs were given out."""
+        return self._but(index, producers=producers)
+
+    def with_feature_level(self, index: int, level: int) -> MetadataImage:
+        """This image at a feature level."""
+        return self._but(index, feature_level=level)
+
+    def with_groups(self, index: int, groups: GroupsImage) -> MetadataImage:
+        """This image with other consumer groups."""
+        return self._but(index, groups=groups)
+
+    def with_security(self, index: int, security: SecurityView) -> MetadataImage:
+        """This image with other users, tokens, rules and quotas."""
+        return self._but(index, security=security)

@@ -1,0 +1,47 @@
+"""Why nobody leads a partition, in words for people: one sentence for errors, health and metadata."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from flyq.metadata.image.image import MetadataImage, PartitionState
+
+
+def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
+    """Who could lead and does not (M0 elects nobody else), or what recovery would cost (M5)."""
+    complete = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
+    nothing = "it has no leader, nothing can be read or written: "
+    if complete:
+        waits = " and ".join(state_of(image, broker) for broker in complete)
+        who = "it" if len(complete) == 1 else "one of them"
+        return (
+            f"{nothing}{waits}; when {who} returns the partition has a leader again and no acknowledged record is lost"
+        )
+    live = unfenced(image, state.replicas)
+    gone = [broker for broker in state.replicas if broker not in live]
+    parts = ["no replica is known to hold every acknowledged record"]
+    if gone:
+        parts.append(" and ".join(state_of(image, broker) for broker in gone))
+    if live:
+        has = "has" if len(live) == 1 else "have"
+        parts.append(
+            f"what {_brokers(live)} still {has} can be accepted, at the loss of what is missing there "
+            "(flyq admin partitions recover)"
+        )
+    return nothing + "; ".join(parts)
+
+
+def unfenced(image: MetadataImage, brokers: Collection[int]) -> list[int]:
+    """Those of them that may lead."""
+    return [broker for broker in brokers if broker in image.brokers and broker not in image.fenced]
+
+
+def state_of(image: MetadataImage, broker: int) -> str:
+    """A broker in words."""
+    if broker not in image.brokers:
+        return f"broker {broker} is not registered"
+    return f"broker {broker} is fenced (not heard of)" if broker in image.fenced else f"broker {broker} is live"
+
+
+def _brokers(ids: Collection[int]) -> str:
+    return ("broker " if len(ids) == 1 else "brokers ") + ", ".join(map(str, sorted(ids)))

@@ -1,0 +1,98 @@
+"""What changes the image: the outcome of a command, decided. They carry results, never intentions, so that `replay`
+has nothing to decide. They live in memory only: what is durable is the command, from which every broker computes
+the same records."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from flyq.metadata.image.group_records import GroupRecord
+from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, TopicState
+from flyq.model.security import SecurityView
+
+
+class BrokerRegistered(msgspec.Struct, frozen=True):
+    """A broker is there, with this state (M1)."""
+
+    broker: BrokerState
+
+
+class BrokerFencingChanged(msgspec.Struct, frozen=True):
+    """A broker may not lead any more, or may again (M2)."""
+
+    broker_id: int
+    fenced: bool
+
+
+class TopicCreated(msgspec.Struct, frozen=True):
+    """A topic is there, with all its partitions (M7)."""
+
+    topic: TopicState
+
+
+class TopicDeleted(msgspec.Struct, frozen=True):
+    """A topic is gone, for ever under this id."""
+
+    topic_id: int
+
+
+class ConfigsChanged(msgspec.Struct, frozen=True):
+    """These are all configurations of the topic now."""
+
+    topic_id: int
+    configs: dict[str, str]
+
+
+class PartitionsAdded(msgspec.Struct, frozen=True):
+    """These partitions stand behind the topic's others now."""
+
+    topic_id: int
+    partitions: tuple[PartitionState, ...]
+
+
+class PartitionsChanged(msgspec.Struct, frozen=True):
+    """These partitions have another leader, ISR or ELR now (M0)."""
+
+    topic_id: int
+    partitions: tuple[PartitionState, ...]
+
+
+class ClusterConfigsChanged(msgspec.Struct, frozen=True):
+    """These are all cluster-wide configurations now."""
+
+    configs: dict[str, str]
+
+
+class ProducerIdsChanged(msgspec.Struct, frozen=True):
+    """Producer ids or epochs were given out (M6)."""
+
+    producers: ProducerIds
+
+
+class FeatureLevelSet(msgspec.Struct, frozen=True):
+    """Commands and formats of this level may be used from now on (M9)."""
+
+    level: int
+
+
+class SecurityChanged(msgspec.Struct, frozen=True):
+    """These are all users, tokens, rules and quotas now."""
+
+    view: SecurityView
+
+
+TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | PartitionsChanged
+"""Those that name a topic which is there."""
+Record: TypeAlias = (
+    BrokerRegistered
+    | BrokerFencingChanged
+    | TopicCreated
+    | TopicRecord
+    | ClusterConfigsChanged
+    | ProducerIdsChanged
+    | FeatureLevelSet
+    | SecurityChanged
+    | GroupRecord
+)

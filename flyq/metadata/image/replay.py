@@ -1,0 +1,76 @@
+"""The only place that changes metadata: image and record in, image out. Decides nothing and refuses nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from types import MappingProxyType
+
+import msgspec
+
+from flyq.metadata.image.group_records import CoordinatorsChanged, GroupsChanged, GroupsCreated
+from flyq.metadata.image.group_replay import replay_groups
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.records import (
+    BrokerFencingChanged,
+    BrokerRegistered,
+    ClusterConfigsChanged,
+    ConfigsChanged,
+    PartitionsAdded,
+    PartitionsChanged,
+    ProducerIdsChanged,
+    Record,
+    SecurityChanged,
+    TopicCreated,
+    TopicDeleted,
+)
+
+
+def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
+    """The image after `record` of the command `index`. The record must have been made from this image by `handle`."""
+    if isinstance(record, PartitionsChanged | ConfigsChanged | PartitionsAdded):
+        return image.with_topic(index, _changed(image.topics_by_id[record.topic_id], record))
+    if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):
+        return image.with_groups(index, replay_groups(image.groups, record))
+    if isinstance(record, TopicCreated):
+        return image.with_topic(index, record.topic)
+    if isinstance(record, TopicDeleted):
+        return image.without_topic(index, image.topics_by_id[record.topic_id])
+    if isinstance(record, BrokerRegistered):
+        return image.with_broker(index, record.broker)
+    if isinstance(record, BrokerFencingChanged):
+        broker = msgspec.structs.replace(image.brokers[record.broker_id], fenced=record.fenced)
+        return image.with_broker(index, broker)
+    if isinstance(record, ClusterConfigsChanged):
+        return image.with_configs(index, record.configs)
+    if isinstance(record, ProducerIdsChanged):
+        return image.with_producers(index, record.producers)
+    if isinstance(record, SecurityChanged):
+        return image.with_security(index, record.view)
+    return image.with_feature_level(index, record.level)
+
+
+def replay_all(image: MetadataImage, index: int, records: Iterable[Record]) -> MetadataImage:
+    """The image after all records of one command. Runs of changed partitions cost one copy together: a broker that is
+    fenced may change every topic."""
+    changed: dict[int, TopicState] = {}
+    for record in records:
+        if isinstance(record, PartitionsChanged):
+            topic = changed.get(record.topic_id) or image.topics_by_id[record.topic_id]
+            changed[record.topic_id] = _changed(topic, record)
+            continue
+        if changed:
+            image = image.with_topics(index, changed.values())
+            changed = {}
+        image = replay(image, index, record)
+    return image.with_topics(index, changed.values()) if changed else image
+
+
+def _changed(topic: TopicState, record: ConfigsChanged | PartitionsAdded | PartitionsChanged) -> TopicState:
+    if isinstance(record, ConfigsChanged):
+        return msgspec.structs.replace(topic, configs=MappingProxyType(dict(record.configs)))
+    if isinstance(record, PartitionsAdded):
+        return msgspec.structs.replace(topic, partitions=topic.partitions + record.partitions)
+    partitions = list(topic.partitions)
+    for partition in record.partitions:
+        partitions[partition.partition] = partition
+    return msgspec.structs.replace(topic, partitions=tuple(partitions))

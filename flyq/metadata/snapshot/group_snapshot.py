@@ -1,0 +1,207 @@
+"""Groups inside a metadata snapshot (O5): arrays, sorted by id, so that equal states give equal bytes.
+
+groups    = [topic_id, [partition ...]]
+partition = [coordinator or null, leader_epoch, next_offset, [[leader_epoch, first offset] ...], [group ...],
+             [tombstone ...]]
+group     = [id, emptied_ms, configs, [member ...], [entry ...], [deleted ...] if there are any (feature level 4)]
+deleted   = [topic name, topic_id, time_ms]
+member    = [id, epoch, [[topic_id, partition, since] ...], [topic ...], rebalance_timeout_ms, session_ms,
+             instance or null, client_id, host, away]
+entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, member, seq, index, log_offset]
+tombstone = [group, topic_id, partition, log_offset, time_ms]
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+
+from flyq.metadata.image.group_image import (
+    NO_CONFIGS,
+    NO_DELETED_TOPICS,
+    NO_MEMBERS,
+    NO_NAMES,
+    NO_OFFSETS,
+    NO_OWNERS,
+    GroupsImage,
+    GroupState,
+    MemberState,
+    OffsetEntry,
+    OffsetsPartition,
+    PartitionKey,
+    whole_cost,
+)
+from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.tombstones import Tombstone, Tombstones
+from flyq.model.errors import CorruptState
+
+
+class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """See the module."""
+
+    member_id: bytes
+    epoch: int
+    assigned: list[tuple[int, int, int]]
+    topics: list[str]
+    rebalance_timeout_ms: int
+    session_ms: int
+    instance: bytes | None
+    client_id: str
+    host: str
+    away: bool
+
+
+EntryRow = tuple[int, int, int, int, bytes, int, bytes, int, int, int]
+
+
+class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """See the module."""
+
+    group_id: bytes
+    emptied_ms: int
+    configs: dict[str, str]
+    members: list[MemberRow]
+    offsets: list[EntryRow]
+    deleted_topics: list[tuple[str, int, int]] = []
+
+
+class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """See the module."""
+
+    coordinator: int | None
+    leader_epoch: int
+    next_offset: int
+    epochs: list[tuple[int, int]]
+    groups: list[GroupRow]
+    tombstones: list[tuple[bytes, int, int, int, int]]
+
+
+class GroupsRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """See the module."""
+
+    topic_id: int
+    partitions: list[OffsetsPartitionRow]
+
+
+def groups_fields(groups: GroupsImage) -> list[Any]:
+    """`groups` as plain values."""
+    return [groups.topic_id, [_partition_fields(partition) for partition in groups.partitions]]
+
+
+def _partition_fields(partition: OffsetsPartition) -> list[Any]:
+    return [
+        partition.coordinator,
+        partition.leader_epoch,
+        partition.next_offset,
+        partition.epochs,
+        [_group_fields(group_id, group) for group_id, group in sorted(partition.groups.items(), key=_first)],
+        [(t.group, t.topic_id, t.partition, t.log_offset, t.time_ms) for t in partition.tombstones],
+    ]
+
+
+def _first(item: tuple[Any, Any]) -> Any:
+    return item[0]
+
+
+def _group_fields(group_id: bytes, group: GroupState) -> list[Any]:
+    members = [
+        [
+            m.member_id,
+            m.epoch,
+            [(*key, since) for key, since in sorted(m.assigned.items())],
+            m.topics,
+            m.rebalance_timeout_ms,
+            m.session_ms,
+            m.instance,
+            m.client_id,
+            m.host,
+            m.away,
+        ]
+        for _, m in sorted(group.members.items(), key=_first)
+    ]
+    offsets = [
+        (*key, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index, e.log_offset)
+        for key, e in sorted(group.offsets.items(), key=_first)
+    ]
+    fields = [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
+    deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
+    return [*fields, deleted] if deleted else fields
+
+
+def groups_from(row: GroupsRow) -> GroupsImage:
+    """The state that `row` tells of. Raises `CorruptState` when it contradicts itself."""
+    if not row.partitions:
+        raise CorruptState("the metadata snapshot has groups without offsets partitions")
+    image = GroupsImage(row.topic_id, tuple(_partition(number, found) for number, found in enumerate(row.partitions)))
+    for partition in image.partitions:
+        if any(image.partition_of(group_id) is not partition for group_id in partition.groups):
+            raise CorruptState("the metadata snapshot has a group in a partition that is not its own")
+    return image
+
+
+def _partition(number: int, row: OffsetsPartitionRow) -> OffsetsPartition:
+    groups = Buckets((found.group_id, _group(found)) for found in row.groups)
+    tombstones = Tombstones([Tombstone(*found) for found in row.tombstones])
+    taken = [entry.log_offset for group in groups.values() for entry in group.offsets.values()]
+    taken += [tombstone.log_offset for tombstone in tombstones]
+    epochs = tuple(row.epochs)
+    if (
+        len(groups) != len(row.groups)
+        or len(set(taken)) != len(taken)
+        or not all(0 <= log_offset < row.next_offset for log_offset in taken)
+        or any(a[0] >= b[0] or a[1] >= b[1] for a, b in pairwise(epochs))
+        or (epochs and not (epochs[0][1] == 0 and epochs[-1][0] <= row.leader_epoch))
+        or (row.next_offset > 0) != bool(epochs)
+        or any(a.log_offset >= b.log_offset for a, b in pairwise(tombstones))
+    ):
+        raise CorruptState(f"the metadata snapshot contradicts itself about partition {number} of __consumer_offsets")
+    size = sum(whole_cost(group_id, group) for group_id, group in groups.items())
+    return OffsetsPartition(
+        number, row.coordinator, row.leader_epoch, row.next_offset, epochs, groups, tombstones, size
+    )
+
+
+def _group(row: GroupRow) -> GroupState:
+    topics: dict[tuple[str, ...], tuple[str, ...]] = {}
+    members: dict[bytes, MemberState] = {}
+    owners: dict[PartitionKey, bytes] = {}
+    instances: dict[bytes, bytes] = {}
+    for found in row.members:
+        assigned: dict[PartitionKey, int] = {(topic_id, number): since for topic_id, number, since in found.assigned}
+        names = tuple(found.topics)
+        members[found.member_id] = MemberState(
+            found.member_id,
+            found.epoch,
+            assigned,
+            topics.setdefault(names, names),
+            found.rebalance_timeout_ms,
+            found.session_ms,
+            found.instance,
+            found.client_id,
+            found.host,
+            found.away,
+        )
+        if owners.keys() & assigned.keys() or found.instance in instances:
+            raise CorruptState("the metadata snapshot assigns a partition, or an instance, to two members")
+        owners |= dict.fromkeys(assigned, found.member_id)
+        if found.instance is not None:
+            instances[found.instance] = found.member_id
+    ids: dict[bytes, bytes] = {}
+    offsets = {
+        (found[0], found[1]): OffsetEntry(*found[2:6], ids.setdefault(found[6], found[6]), *found[7:])
+        for found in row.offsets
+    }
+    deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
+    if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not (members or offsets or deleted):
+        raise CorruptState("the metadata snapshot names a member or an offset twice, or has an empty group")
+    return GroupState(
+        Buckets(members.items()) if members else NO_MEMBERS,
+        Buckets(offsets.items()) if offsets else NO_OFFSETS,
+        Buckets(owners.items()) if owners else NO_OWNERS,
+        Buckets(instances.items()) if instances else NO_NAMES,
+        row.configs or NO_CONFIGS,
+        row.emptied_ms,
+        Buckets(deleted.items()) if deleted else NO_DELETED_TOPICS,
+    )

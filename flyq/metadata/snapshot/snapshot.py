@@ -1,0 +1,180 @@
+"""The image as bytes and back: one strict CBOR array.
+
+    snapshot  = [version, cluster_id, index, brokers, topics, configs, producers, feature_level, groups, security]
+    broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level]
+    topic     = [name, topic_id, configs, created_ms, [partition ...]]
+    partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible]
+    producers = [next_id, [[producer_id, epoch] ...]]
+
+`groups` are described in `group_snapshot`, `security` in `security_snapshot`. Without `security` version 3 is written,
+without `groups` too version 2, which end before them and which an older FlyQ reads.
+Version 1 ends after `topics`, its brokers after `fenced`, its partitions after `partition_epoch`; it is still read.
+Brokers and topics are sorted by id, so equal images give equal bytes. Checksums are the consensus layer's.
+"""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+from typing import Any
+
+import msgspec
+
+from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState, ProducerIds, TopicState
+from flyq.metadata.snapshot.group_snapshot import GroupsRow, groups_fields, groups_from
+from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
+from flyq.model import cbor
+from flyq.model.errors import CorruptState, MalformedCbor
+from flyq.model.security import NO_SECURITY
+
+VERSION = 4
+_WITHOUT_SECURITY = 3
+_WITHOUT_GROUPS = 2
+_READABLE = (1, 2, 3, 4)
+
+
+class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    broker_id: int
+    incarnation: int
+    nonce: bytes
+    endpoints: dict[str, tuple[str, int]]
+    rack: str | None
+    fenced: bool
+    level: int = 1
+
+
+class _Partition(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    replicas: tuple[int, ...]
+    isr: tuple[int, ...]
+    elr: tuple[int, ...]
+    leader: int | None
+    leader_epoch: int
+    partition_epoch: int
+    recovery_epoch: int = -1
+    data_loss_possible: bool = False
+
+
+class _Topic(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    name: str
+    topic_id: int
+    configs: dict[str, str]
+    created_ms: int
+    partitions: list[_Partition]
+
+
+class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    version: int
+    cluster_id: str
+    index: int
+    brokers: list[_Broker]
+    topics: list[_Topic]
+    configs: dict[str, str] = {}
+    producers: tuple[int, list[tuple[int, int]]] = (0, [])
+    feature_level: int = 1
+    groups: GroupsRow | None = None
+    security: SecurityRow | None = None
+
+
+def encode_image(image: MetadataImage) -> bytes:
+    """The snapshot of `image`."""
+    brokers = [_broker_fields(broker) for _, broker in sorted(image.brokers.items())]
+    topics = [
+        [t.name, t.topic_id, dict(t.configs), t.created_ms, [_partition_fields(p) for p in t.partitions]]
+        for _, t in sorted(image.topics_by_id.items())
+    ]
+    producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
+    content = [image.cluster_id, image.index, brokers, topics, dict(image.configs), producers, image.feature_level]
+    groups = None if image.groups is None else groups_fields(image.groups)
+    if image.security.index:
+        return cbor.encode([VERSION, *content, groups, security_fields(image.security)])
+    return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
+
+
+def _broker_fields(b: BrokerState) -> list[Any]:
+    endpoints = {name: [at.host, at.port] for name, at in b.endpoints.items()}
+    return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level]
+
+
+def _partition_fields(p: PartitionState) -> list[Any]:
+    return [
+        p.replicas,
+        p.isr,
+        p.elr,
+        p.leader,
+        p.leader_epoch,
+        p.partition_epoch,
+        p.recovery_epoch,
+        p.data_loss_possible,
+    ]
+
+
+def decode_image(data: bytes) -> MetadataImage:
+    """The image that `data` holds. Raises `CorruptState`."""
+    try:
+        value = cbor.decode(data)
+        if isinstance(value, list) and value and value[0] not in _READABLE:
+            raise CorruptState(
+                f"the metadata snapshot has format version {value[0]!r}, this FlyQ reads 1 to {VERSION}; "
+                "start the version that wrote it"
+            )
+        found = msgspec.convert(value, _Snapshot)
+    except (MalformedCbor, msgspec.ValidationError) as error:
+        raise CorruptState(f"the metadata snapshot cannot be read: {str(error)[:300]}") from None
+    brokers = {broker.broker_id: _broker(broker) for broker in found.brokers}
+    topics = [_topic(topic) for topic in found.topics]
+    by_name = {topic.name: topic for topic in topics}
+    by_id = {topic.topic_id: topic for topic in topics}
+    if (found.version == VERSION) != (found.security is not None) or (
+        found.version < VERSION and (found.version == _WITHOUT_SECURITY) != (found.groups is not None)
+    ):
+        raise CorruptState(
+            f"the metadata snapshot is of version {found.version} and has groups or users where it must not, or none"
+        )
+    if len(brokers) != len(found.brokers) or len(by_name) != len(topics) or len(by_id) != len(topics):
+        raise CorruptState("the metadata snapshot names a broker or topic twice")
+    return MetadataImage(
+        found.cluster_id,
+        index=found.index,
+        brokers=brokers,
+        topics_by_name=by_name,
+        topics_by_id=by_id,
+        partition_count=sum(len(topic.partitions) for topic in topics),
+        configs=found.configs,
+        producers=ProducerIds(found.producers[0], MappingProxyType(dict(found.producers[1]))),
+        feature_level=found.feature_level,
+        groups=groups_from(found.groups) if found.groups is not None else None,
+        security=security_from(found.security) if found.security is not None else NO_SECURITY,
+    )
+
+
+def _broker(found: _Broker) -> BrokerState:
+    endpoints = {name: Endpoint(host, port) for name, (host, port) in found.endpoints.items()}
+    return BrokerState(
+        found.broker_id,
+        found.incarnation,
+        found.nonce,
+        MappingProxyType(endpoints),
+        found.rack,
+        found.fenced,
+        found.level,
+    )
+
+
+def _topic(found: _Topic) -> TopicState:
+    partitions = tuple(
+        PartitionState(
+            found.topic_id,
+            number,
+            p.replicas,
+            p.isr,
+            p.elr,
+            p.leader,
+            p.leader_epoch,
+            p.partition_epoch,
+            p.recovery_epoch,
+            p.data_loss_possible,
+        )
+        for number, p in enumerate(found.partitions)
+    )
+    if not partitions or any(not p.replicas for p in partitions):
+        raise CorruptState(f"the metadata snapshot has a topic {found.name[:300]!r} without partitions or replicas")
+    return TopicState(found.name, found.topic_id, MappingProxyType(found.configs), partitions, found.created_ms)

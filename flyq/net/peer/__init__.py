@@ -1,0 +1,1 @@
+"""The mutual TLS transport between brokers."""

@@ -1,0 +1,112 @@
+"""Who is at the other end of a connection, and what becomes of those who must not be (RF15, R4)."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+from collections import Counter
+from collections.abc import Collection
+from typing import cast
+
+from flyq.model.errors import FlyqError
+from flyq.net.peer.link import Link
+from flyq.net.peer.transport import Hello, Refusal, WrongVersion
+from flyq.security.tls.identity import Identity
+
+_log = logging.getLogger("flyq.raft.transport")
+
+LOG_PERIOD = 1.0
+"""At most one line for each kind of refusal in that time: a port scan must not fill a disk."""
+
+
+class RefusedError(Exception):
+    """A connection that must not become a link. `broke`: it ended before the peer had said who it is, which is no
+    more than what a peer that ends does."""
+
+    def __init__(self, refusal: Refusal, reason: str, *, broke: bool = False) -> None:
+        super().__init__(reason)
+        self.refusal = refusal
+        self.broke = broke
+
+
+async def identified(link: Link, own: Identity, members: Collection[int]) -> int:
+    """Waits for the handshake; the member that the certificate names. Raises `RefusedError`."""
+    try:
+        identity = await link.secured()
+    except TimeoutError:
+        raise RefusedError(Refusal.TLS, "the handshake took too long") from None
+    except OSError as error:
+        raise RefusedError(Refusal.TLS, f"no handshake: {error}", broke=isinstance(error, ConnectionError)) from None
+    if identity is None:
+        raise RefusedError(Refusal.IDENTITY, "the certificate names no broker")
+    if identity.cluster_id != own.cluster_id:
+        raise RefusedError(Refusal.CLUSTER, f"the certificate is for cluster {identity.cluster_id!r}")
+    if identity.node_id == own.node_id:
+        raise RefusedError(Refusal.DUPLICATE, f"another process has the certificate of this node, {identity}")
+    if identity.node_id not in members:
+        raise RefusedError(Refusal.IDENTITY, f"node {identity.node_id} is no member of this cluster")
+    return identity.node_id
+
+
+async def heard(link: Link, own: Identity, members: Collection[int], peer: int | None) -> Hello:
+    """The peer's hello, when it is of this cluster and of `peer`. None (no TLS): of any member, the hello alone says
+    who it is. Raises `RefusedError`."""
+    try:
+        hello = await link.hear_hello()
+    except WrongVersion as error:
+        raise RefusedError(Refusal.VERSION, error.message) from None
+    except FlyqError as error:
+        raise RefusedError(Refusal.HELLO, error.message) from None
+    except TimeoutError:
+        raise RefusedError(Refusal.HELLO, "no hello came in time") from None
+    except OSError as error:
+        raise RefusedError(Refusal.HELLO, f"no hello: {error}", broke=True) from None
+    if hello.cluster_id != own.cluster_id:
+        raise RefusedError(Refusal.CLUSTER, f"the hello names cluster {hello.cluster_id!r}")
+    if peer is not None and hello.node_id != peer:
+        raise RefusedError(Refusal.IDENTITY, f"the hello names node {hello.node_id}, expected was {peer}")
+    if hello.node_id == own.node_id:
+        raise RefusedError(Refusal.DUPLICATE, f"another process calls itself node {own.node_id}")
+    if hello.node_id not in members:
+        raise RefusedError(Refusal.IDENTITY, f"node {hello.node_id} is no member of this cluster")
+    return hello
+
+
+class Knock(asyncio.Protocol):
+    """A connection that ends as soon as it is made."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        cast(asyncio.WriteTransport, transport).abort()  # uvloop's is none by inheritance
+
+
+class Refusals:
+    """Counts them, and says them unless that was said just now."""
+
+    def __init__(self, name: str) -> None:
+        self.counts: Counter[Refusal] = Counter()
+        self._name = name
+        self._next_log: dict[Refusal, float] = {}
+
+    def note(self, error: RefusedError, peer: int | None, how: str, now: float) -> None:
+        """`how` the connection was made; `now` in seconds."""
+        refusal = error.refusal
+        self.counts[refusal] += 1
+        if now < self._next_log.get(refusal, 0.0):
+            return
+        self._next_log[refusal] = now + LOG_PERIOD
+        event = f"{self._name.lower()}_refused"
+        fields = {"event": event, "refusal": refusal.value, "total": self.counts[refusal]}
+        if peer is not None:
+            fields["peer"] = peer
+        _log.warning("refused a %s connection (%s): %s", self._name, how, error, extra={"fields": fields})
+
+
+def is_loopback(host: str) -> bool:
+    """Does an address to listen on stay inside this machine?"""
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return False

@@ -1,0 +1,313 @@
+"""One connection between two nodes: TLS, then a hello each way, then messages and heartbeats (RF15).
+
+Invariants: nothing the peer sent is looked at before its certificate has been judged (it is not even deciphered, R4),
+and no frame but a small hello before its hello has; what waits to be sent is bounded. Without TLS the hello alone says
+who the peer is. The owner judges; a link only carries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar, cast
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import FlyqError, InvalidRequest, MalformedFrame
+from flyq.model.limits import MAX_RAFT_HELLO
+from flyq.net.connection import shared_receive_buffer
+from flyq.net.peer.frame import (
+    KIND_HELLO,
+    KIND_MESSAGE,
+    KIND_PING,
+    KIND_PONG,
+    Frame,
+    FrameReader,
+    encode_frame,
+    frame_head,
+)
+from flyq.net.peer.send_queue import Outgoing
+from flyq.net.peer.settings import LinkSettings
+from flyq.net.peer.transport import Hello, decode_hello, encode_hello
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import TlsPipe
+
+T = TypeVar("T")
+
+_CONTROL = 16 * 1024
+"""What may wait in the reserve: acknowledgements and answers get through where there is no room for data."""
+
+
+class Link(asyncio.BufferedProtocol):
+    """Both ends. The owner awaits `secured`, judges the identity, exchanges hellos, then `open`s the link."""
+
+    def __init__(self, settings: LinkSettings, context: ssl.SSLContext | None, *, server: bool) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._settings = settings
+        self._pipe = TlsPipe(context, server=server) if context is not None else None
+        self._shared = memoryview(shared_receive_buffer(self._loop))
+        self._secured: asyncio.Future[None] = self._loop.create_future()
+        self._transport: asyncio.Transport | None = None
+        self._reader = FrameReader(MAX_RAFT_HELLO)
+        self._out = Outgoing(self._loop, self._pipe)
+        self._trusted = False
+        self._over = False
+        self._hello: asyncio.Future[Hello] = self._loop.create_future()
+        self._heard: asyncio.Future[None] | None = None
+        self._on_message: Callable[[Any], None] | None = None
+        self._on_broken: Callable[[FlyqError], None] | None = None
+        self._last_sent = self._last_received = self._loop.time()
+        self.silent = True
+        """Not a byte came."""
+        self.hello: Hello | None = None
+        self.closed: asyncio.Future[None] = self._loop.create_future()
+
+    # -- the loop's calls -----------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """The bare connection."""
+        self._transport = cast(asyncio.Transport, transport)
+        self._out.begin(self._transport)
+        if self._pipe is None:
+            self._secured.set_result(None)
+        else:
+            self._pipe.start()
+            self._to_network()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Enciphered bytes go where the loop receives everything to, others where they stay."""
+        return self._reader.get_buffer() if self._pipe is None else self._shared
+
+    def buffer_updated(self, size: int) -> None:
+        """Bytes came."""
+        self._last_received = self._loop.time()
+        self.silent = False
+        if self._heard is not None and not self._heard.done():
+            self._heard.set_result(None)
+        if self._pipe is None:
+            self._reader.received(size)
+            self._deliver()
+        else:
+            self._decipher(self._pipe, self._shared[:size])
+        if not self._trusted and self._secured.done():
+            self._read_on(False)  # until the owner has judged the certificate
+
+    def _decipher(self, pipe: TlsPipe, data: Buffer) -> None:
+        try:
+            pipe.feed(data)
+            self._to_network()  # the handshake's part
+            if pipe.established and not self._secured.done():
+                self._secured.set_result(None)
+            self._take(pipe)
+        except ssl.SSLError as error:
+            self._not_secured(error)
+
+    def pause_writing(self) -> None:
+        """The system takes no more."""
+        self._out.pause()
+
+    def resume_writing(self) -> None:
+        """It takes bytes again."""
+        self._out.resume()
+
+    def eof_received(self) -> bool:
+        """The peer is gone: a link is never half open."""
+        return False
+
+    def connection_lost(self, error: Exception | None) -> None:
+        """The end, whatever the reason."""
+        self._over = True
+        self._out.clear()
+        if not self.closed.done():
+            self.closed.set_result(None)
+        for future in (self._secured, self._hello):
+            if not future.done():
+                future.cancel()
+        if self._heard is not None and not self._heard.done():
+            self._heard.cancel()
+
+    # -- making ---------------------------------------------------------------------------------------------
+
+    async def secured(self) -> Identity | None:
+        """Waits for the handshake; whom the peer's certificate names, None without TLS. Raises `OSError`,
+        `TimeoutError` among them."""
+        await self._within_handshake_time(self._secured)
+        return self._pipe.identity if self._pipe is not None else None
+
+    def trust(self) -> None:
+        """The certificate is good: what the peer says may be read from here on."""
+        self._trusted = True
+        self._read_on(True)
+        self._go_on()
+
+    def say_hello(self, hello: Hello) -> None:
+        """Send the own hello."""
+        self._write(encode_frame(KIND_HELLO, encode_hello(hello, self._settings.protocol)))
+
+    async def hear_hello(self) -> Hello:
+        """The peer's hello. Raises `OSError`, or a `FlyqError` that says what is wrong."""
+        return await self._within_handshake_time(self._hello)
+
+    async def _within_handshake_time(self, future: asyncio.Future[T]) -> T:
+        try:
+            async with asyncio.timeout(self._settings.handshake):
+                return await asyncio.shield(future)
+        except asyncio.CancelledError:
+            if future.cancelled():
+                raise ConnectionResetError("the connection broke") from None
+            raise
+
+    def open(self, on_message: Callable[[Any], None], on_broken: Callable[[FlyqError], None]) -> None:
+        """The hello is good: messages may pass. `on_broken` is told when the peer breaks the rules."""
+        self._reader.limit = self._settings.max_frame
+        self._reader.make_room(self._settings.room)
+        self._on_message, self._on_broken = on_message, on_broken
+        self._read_on(True)
+        self._go_on()
+
+    # -- use ------------------------------------------------------------------------------------------------
+
+    @property
+    def unsent(self) -> int:
+        """Bytes that wait to be sent."""
+        return self._out.unsent
+
+    def send(self, parts: Sequence[Buffer]) -> bool:
+        """Queue a message, given in parts; False: dropped. The parts must not change any more."""
+        size = sum(map(len, parts))
+        if self._over:
+            return False
+        if unsent := self._out.unsent:
+            room = self._settings.max_unsent - unsent
+            if size > room + (self._settings.reserve if size <= _CONTROL else 0):
+                return False
+        self._last_sent = self._loop.time()
+        head = frame_head(KIND_MESSAGE, size)
+        self._out.put((head, *parts), len(head) + size)
+        return True
+
+    def keep_alive(self, *, judge: bool) -> None:
+        """Called a few times a second: send a heartbeat when nothing was sent, give up a link that is silent. With
+        `judge` false the loop was late itself, and what the peer sent may still wait to be read (RF10)."""
+        now = self._loop.time()
+        if judge and now - self._last_received >= self._settings.dead:
+            self.abort()
+        elif now - self._last_sent >= self._settings.idle:
+            self._write(encode_frame(KIND_PONG))
+
+    async def is_alive(self, timeout: float) -> bool:
+        """Ask the peer for a sign of life."""
+        if self.closed.done():
+            return False
+        if self._heard is None or self._heard.done():
+            self._heard = self._loop.create_future()
+        self._write(encode_frame(KIND_PING))
+        done, _ = await asyncio.wait([self._heard], timeout=timeout)
+        return bool(done) and not self._heard.cancelled()
+
+    async def close(self, timeout: float) -> None:
+        """Send what waits, then end; cut off after `timeout` seconds."""
+        if self._transport is not None and not self._over:
+            self._out.drain()
+            if self._pipe is not None and self._pipe.established:
+                self._pipe.close()
+                self._to_network()
+            self._transport.close()
+            await asyncio.wait([self.closed], timeout=timeout)
+        self.abort()
+
+    def abort(self) -> None:
+        """End at once."""
+        self._over = True
+        if self._transport is not None:
+            self._transport.abort()
+
+    # -- frames ---------------------------------------------------------------------------------------------
+
+    def _read_on(self, on: bool) -> None:
+        """What comes while the owner judges is bounded by what one read brings."""
+        if self._transport is None or self._over or self._transport.is_closing():
+            return
+        if on:
+            self._transport.resume_reading()
+        else:
+            self._transport.pause_reading()
+
+    def _listens(self) -> bool:
+        """May the next frame be looked at? None before the certificate was judged, none behind the hello before that
+        was."""
+        return self._trusted and not self._over and (self._on_message is not None or not self._hello.done())
+
+    def _go_on(self) -> None:
+        """The owner has judged: take what has come meanwhile."""
+        self._deliver()
+        if self._pipe is not None:
+            try:
+                self._take(self._pipe)
+            except ssl.SSLError as error:
+                self._not_secured(error)
+
+    def _take(self, pipe: TlsPipe) -> None:
+        """Decipher what has come, as far as it may be looked at. Raises `ssl.SSLError`."""
+        while self._listens():
+            buffer = self._reader.get_buffer()
+            size = pipe.read_into(buffer)
+            self._reader.received(size)
+            self._deliver()
+            if size < len(buffer):
+                break
+        self._to_network()  # an answer of TLS itself
+        if pipe.ended:
+            self.abort()
+
+    def _deliver(self) -> None:
+        """Hand out whole frames."""
+        try:
+            while self._listens():
+                frame = self._reader.next()
+                if frame is None:
+                    return
+                self._handle(frame)
+        except FlyqError as error:
+            self._break(error)
+
+    def _handle(self, frame: Frame) -> None:
+        if self._on_message is None:
+            if frame.kind != KIND_HELLO:
+                raise MalformedFrame("a link starts with a hello")
+            self.hello = decode_hello(frame.body, self._settings.protocol)
+            self._hello.set_result(self.hello)
+            self._read_on(False)  # until the owner has judged it
+        elif frame.kind == KIND_MESSAGE:
+            self._on_message(frame.body if self._settings.views else bytes(frame.body))
+        elif frame.kind == KIND_PING:
+            self._write(encode_frame(KIND_PONG))
+        elif frame.kind == KIND_HELLO:
+            raise InvalidRequest("a second hello on one link")
+
+    def _break(self, error: FlyqError) -> None:
+        if self._on_broken is not None:
+            self._on_broken(error)
+        elif not self._hello.done():
+            self._hello.set_exception(error)
+        self.abort()
+
+    def _write(self, data: bytes) -> None:
+        """Frames of one pass of the loop leave in one TLS record and one system call, if they fit."""
+        if not self._over:
+            self._last_sent = self._loop.time()
+            self._out.put((data,), len(data))
+
+    def _to_network(self) -> None:
+        """What TLS itself has to say."""
+        data = self._pipe.to_network() if self._pipe is not None else b""
+        if data and self._transport is not None and not self.closed.done():
+            self._transport.write(data)
+
+    def _not_secured(self, error: ssl.SSLError) -> None:
+        """No TLS, or not of this cluster: the alert is sent, then the connection ends."""
+        self._to_network()
+        if not self._secured.done():
+            self._secured.set_exception(error)
+        if self._transport is not None:
+            self._transport.close()

@@ -1,0 +1,113 @@
+"""What waits to be sent on one connection, and how it gets to the loop's transport.
+
+Invariants: bytes leave in the order in which they were put; large buffers are never joined or copied while they wait,
+and the loop's transport is given no more than about one piece beyond what the system takes, so that what it copies (it
+copies what it cannot send) stays small. A buffer must not change before it was sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable
+
+from flyq.host.filesystem import Buffer
+from flyq.security.tls.peer_tls import TlsPipe
+
+_SMALL = 32 * 1024
+"""Buffers up to that are joined with their neighbours: a system call costs more than the copy."""
+_JOINED = 128 * 1024
+_PIECE = 256 * 1024
+"""Of a large buffer, at once."""
+_TURN = 1024 * 1024
+"""Bytes sent before others on the loop have their turn."""
+
+
+class Outgoing:
+    """The queue of one connection; `pipe` enciphers what leaves."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, pipe: TlsPipe | None) -> None:
+        self._loop = loop
+        self._pipe = pipe
+        self._transport: asyncio.Transport | None = None
+        self._parts: deque[Buffer] = deque()
+        self._size = 0
+        self._paused = False
+        self._due = False
+
+    def begin(self, transport: asyncio.Transport) -> None:
+        """The connection stands."""
+        self._transport = transport
+        transport.set_write_buffer_limits(high=0)  # so it says when the system takes no more
+
+    @property
+    def unsent(self) -> int:
+        """Bytes that wait."""
+        return self._size + (self._transport.get_write_buffer_size() if self._transport is not None else 0)
+
+    def put(self, parts: Iterable[Buffer], size: int) -> None:
+        """Queue buffers of `size` bytes together. They leave at the end of this pass of the loop, with what else is
+        put in it."""
+        self._parts.extend(parts)
+        self._size += size
+        if not self._due and not self._paused:
+            self._due = True
+            self._loop.call_soon(self._flush)
+
+    def pause(self) -> None:
+        """The system takes no more."""
+        self._paused = True
+
+    def resume(self) -> None:
+        """It takes bytes again."""
+        self._paused = False
+        if not self._due:
+            self._flush()
+
+    def drain(self) -> None:
+        """Hand everything to the transport, whatever it copies."""
+        while self._parts and self._transport is not None:
+            self._write(self._transport)
+
+    def clear(self) -> None:
+        """Nothing of it is sent."""
+        self._parts.clear()
+        self._size = 0
+        self._transport = None
+
+    def _flush(self) -> None:
+        self._due = False
+        turn = _TURN
+        transport = self._transport
+        while self._parts and not self._paused and transport is not None and not transport.is_closing():
+            if turn <= 0:
+                self._due = True
+                self._loop.call_soon(self._flush)
+                return
+            turn -= self._write(transport)
+
+    def _write(self, transport: asyncio.Transport) -> int:
+        piece = self._piece()
+        size = len(piece)
+        self._size -= size
+        if self._pipe is not None:
+            self._pipe.send(piece)
+            piece = self._pipe.to_network()
+        transport.write(piece)
+        return size
+
+    def _piece(self) -> Buffer:
+        """What is sent next; small buffers together, large ones in slices."""
+        parts = self._parts
+        first = parts[0]
+        if len(first) > _SMALL:
+            if len(first) <= _PIECE:
+                return memoryview(parts.popleft())
+            view = memoryview(first)
+            parts[0] = view[_PIECE:]
+            return view[:_PIECE]
+        joined, size = [parts.popleft()], len(first)
+        while parts and len(parts[0]) <= _SMALL and size + len(parts[0]) <= _JOINED:
+            size += len(parts[0])
+            joined.append(parts.popleft())
+        return b"".join(joined) if len(joined) > 1 else first

@@ -1,0 +1,347 @@
+"""The transport between brokers: mutual TLS over TCP, one link for each pair of nodes (RF15).
+
+Raft has one, and everything else that brokers say to each other has another, on a port of its own; `LinkSettings` say
+which. Of two nodes the one with the higher id dials; the other, when it is to tell of refused dials (B5), knocks while
+there is no link: a bare connection, closed at once. A stranger gets a slot in `connection_made` and loses it by the
+deadline, or earlier, when all are taken and he holds the oldest; links of known peers take none. One task at a time
+per connection; all on one loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import ConfigError, FlyqError
+from flyq.model.limits import MAX_RAFT_STRANGERS
+from flyq.net.closing import close_port
+from flyq.net.dial import dial
+from flyq.net.listen import listen_addresses
+from flyq.net.peer.handshake import Knock, Refusals, RefusedError, heard, identified, is_loopback
+from flyq.net.peer.link import Link
+from flyq.net.peer.settings import RAFT, LinkSettings
+from flyq.net.peer.transport import Hello, Receiver, Refusal
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTls
+
+DIAL_TIMEOUT = 2.0
+MIN_BACKOFF, REFUSED_BACKOFF = 0.05, 5.0
+"""Seconds between dials: after a loss, and when the peer is not who it should be."""
+CHALLENGE_TIMEOUT = 1.0
+"""A link whose node seems to have started anew must show that it lives by then, or gives way."""
+LATE = 0.2
+"""A timer that late means that the loop stood still."""
+
+
+class Address(NamedTuple):
+    """Where a node listens."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"{self.host}:{self.port}"
+
+
+class _Incoming(Link):
+    """A link that takes its slot when the connection is made."""
+
+    def __init__(self, settings: LinkSettings, tls: PeerTls | None, admit: Callable[[_Incoming], None]) -> None:
+        super().__init__(settings, tls.server if tls is not None else None, server=True)
+        self._admit = admit
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._admit(self)
+
+
+class TlsTransport:
+    """See `transport.Transport` and the module. `peers` are the other nodes; `listen` port 0 takes a free one. Without
+    `tls` everything is in plain text and the hello alone says who a peer is: on loopback, or with `insecure`.
+    `on_refused` is told when a peer's host says that nobody listens at its address."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        listen: Address,
+        peers: Mapping[int, Address],
+        tls: PeerTls | None,
+        *,
+        settings: LinkSettings = RAFT,
+        rng: random.Random | None = None,
+        insecure: bool = False,
+        on_refused: Callable[[int], None] | None = None,
+    ) -> None:
+        self.identity = identity
+        self._settings = settings
+        self._refusals = Refusals(settings.name)
+        self._insecure = insecure
+        self._on_refused = on_refused
+        self._listen = listen
+        self._peers = dict(peers)
+        self._tls = tls
+        self._rng = rng or random.Random()
+        self._receiver: Receiver | None = None
+        self._server: asyncio.Server | None = None
+        self._links: dict[int, Link] = {}
+        self._strangers: OrderedDict[Link, None] = OrderedDict()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._ticker: asyncio.TimerHandle | None = None
+        self._tick_due = 0.0
+        self._stopped = False
+
+    @property
+    def port(self) -> int:
+        """The port that was bound."""
+        assert self._server is not None
+        return int(self._server.sockets[0].getsockname()[1])
+
+    @property
+    def refused(self) -> Counter[Refusal]:
+        """How many connections were refused for which reason."""
+        return self._refusals.counts
+
+    @property
+    def strangers(self) -> int:
+        """Connections that have not shown who they are."""
+        return len(self._strangers)
+
+    async def bind(self) -> None:
+        """Take the port before `start`: peers may know it already. Raises `ConfigError`."""
+        name = self._settings.name
+        if self._tls is None and not self._insecure and not is_loopback(self._listen.host):
+            raise ConfigError(
+                f"the {name} address {self._listen} is not loopback: it needs TLS, or to be told that it is insecure"
+            )
+        loop = asyncio.get_running_loop()
+        try:
+            self._server = await loop.create_server(
+                lambda: _Incoming(self._settings, self._tls, self._admit),
+                await listen_addresses(self._listen.host),
+                self._listen.port,
+                start_serving=False,
+            )
+        except OSError as error:
+            raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
+
+    def set_peer(self, node_id: int, address: Address) -> None:
+        """A peer is at another address from now on."""
+        self._peers[node_id] = address
+
+    async def start(self, receiver: Receiver) -> None:
+        """See `Transport.start`."""
+        if self._server is None:
+            await self.bind()
+        assert self._server is not None
+        self._receiver = receiver
+        await self._server.start_serving()
+        self._schedule_tick()
+        for peer in sorted(self._peers):
+            if peer < self.identity.node_id:
+                self._spawn(self._dial_forever(peer))
+            elif self._on_refused is not None:
+                self._spawn(self._knock_forever(peer))
+
+    async def stop(self) -> None:
+        """See `Transport.stop`."""
+        self._stopped = True
+        if self._server is not None:
+            await close_port(self._server)
+        if self._ticker is not None:
+            self._ticker.cancel()
+        await asyncio.gather(*(link.close(0.5) for link in list(self._links.values())))
+        for link in list(self._strangers):
+            link.abort()
+        for task in list(self._tasks):
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(list(self._tasks))
+        if self._server is not None:
+            await self._server.wait_closed()
+
+    def send(self, peer: int, body: bytes) -> bool:
+        """See `Transport.send`."""
+        return self.send_parts(peer, (body,))
+
+    def send_parts(self, peer: int, parts: Sequence[Buffer]) -> bool:
+        """The same for a message in parts, which are not joined and must not change any more."""
+        link = self._links.get(peer)
+        return link is not None and link.send(parts)
+
+    def connected(self, peer: int) -> bool:
+        """Is there a link?"""
+        return peer in self._links
+
+    def disconnect(self, peer: int) -> None:
+        """Break the link, if there is one; `peer_lost` is told later."""
+        link = self._links.get(peer)
+        if link is not None:
+            link.abort()
+
+    def unsent(self, peer: int) -> int:
+        """See `Transport.unsent`."""
+        link = self._links.get(peer)
+        return link.unsent if link is not None else 0
+
+    # -- connections ----------------------------------------------------------------------------------------
+
+    def _admit(self, link: _Incoming) -> None:
+        """A connection came. The oldest stranger makes room for it."""
+        if self._stopped:
+            link.abort()
+            return
+        while len(self._strangers) >= MAX_RAFT_STRANGERS:
+            oldest, _ = self._strangers.popitem(last=False)
+            oldest.abort()
+        self._strangers[link] = None
+        self._spawn(self._answer(link))
+
+    async def _answer(self, link: Link) -> None:
+        """The accepting end of a link, from handshake to end."""
+        peer: int | None = None
+        try:
+            if self._tls is not None:
+                peer = await identified(link, self.identity, self._peers)
+            link.trust()
+            hello = await heard(link, self.identity, self._peers, peer)
+            peer = hello.node_id
+            await self._settle_duplicates(peer, hello)
+            link.say_hello(self._own_hello())
+            self._strangers.pop(link, None)
+            await self._run(link, peer, hello)
+        except RefusedError as error:
+            if not (link.silent and link.closed.done()):  # somebody who only knocked
+                self._note(error, peer, "accepted")
+        finally:
+            self._strangers.pop(link, None)
+            link.abort()
+
+    async def _dial_forever(self, peer: int) -> None:
+        backoff = MIN_BACKOFF
+        first = 0  # which address of the peer's name is tried first
+        while not self._stopped:
+            try:
+                if await self._dial(peer, first):
+                    backoff = MIN_BACKOFF
+            except RefusedError as error:
+                first += 1  # an address that accepts connections but fails the handshake must not hide the others
+                self._note(error, peer, "dialed")
+                if not error.broke:
+                    backoff = REFUSED_BACKOFF if error.refusal is not Refusal.TLS else self._settings.max_backoff
+            await asyncio.sleep(backoff * (0.5 + self._rng.random()))
+            backoff = min(backoff * 2, self._settings.max_backoff)
+
+    async def _dial(self, peer: int, first: int) -> bool:
+        """One link to `peer`, until it ends. False: there was none."""
+        link = Link(self._settings, self._tls.client if self._tls is not None else None, server=False)
+        if not await self._connect(peer, link, first):
+            link.abort()
+            return False
+        try:
+            if self._tls is not None and (shown := await identified(link, self.identity, self._peers)) != peer:
+                raise RefusedError(Refusal.IDENTITY, f"node {shown} answers at the address of node {peer}")
+            link.trust()
+            link.say_hello(self._own_hello())
+            hello = await heard(link, self.identity, self._peers, peer)
+            await self._settle_duplicates(peer, hello)
+            await self._run(link, peer, hello)
+            return True
+        finally:
+            link.abort()
+
+    async def _connect(self, peer: int, protocol: asyncio.BaseProtocol, first: int = 0) -> bool:
+        """A bare connection; False: there is none."""
+        try:
+            await dial(lambda: protocol, *self._peers[peer], timeout=DIAL_TIMEOUT, first=first)
+        except ConnectionRefusedError:
+            if self._on_refused is not None and peer not in self._links:
+                self._on_refused(peer)
+            return False
+        except OSError:
+            return False
+        return True
+
+    async def _knock_forever(self, peer: int) -> None:
+        """Of a peer that dials: is anybody there, while there is no link (B5)?"""
+        backoff = MIN_BACKOFF
+        while not self._stopped:
+            if (link := self._links.get(peer)) is not None:
+                await asyncio.shield(link.closed)
+                backoff = MIN_BACKOFF
+            else:
+                await self._connect(peer, Knock())
+            await asyncio.sleep(backoff * (0.5 + self._rng.random()))
+            backoff = min(backoff * 2, self._settings.max_backoff)
+
+    async def _settle_duplicates(self, peer: int, hello: Hello) -> None:
+        """Two lives of one node: the one that is connected keeps its place if it still answers."""
+        standing = self._links.get(peer)
+        if standing is None or standing.hello is None or standing.hello.life == hello.life:
+            return
+        if await standing.is_alive(CHALLENGE_TIMEOUT):
+            raise RefusedError(
+                Refusal.DUPLICATE,
+                f"a process with node id {peer} is connected and alive, another one calls; two brokers must not "
+                "share an id: stop one of them",
+            )
+        standing.abort()
+
+    async def _run(self, link: Link, peer: int, hello: Hello) -> None:
+        """A link that stands, until it ends."""
+        if self._stopped or link.closed.done():
+            return
+        assert self._receiver is not None
+        earlier = self._links.get(peer)
+        self._links[peer] = link
+        if earlier is not None:
+            earlier.abort()
+            self._receiver.peer_lost(peer)
+        self._receiver.peer_connected(peer, hello)
+        link.open(partial(self._receiver.peer_message, peer), partial(self._broken, peer))
+        try:
+            await asyncio.shield(link.closed)
+        finally:
+            if self._links.get(peer) is link:
+                del self._links[peer]
+                self._receiver.peer_lost(peer)
+
+    def _own_hello(self) -> Hello:
+        assert self._receiver is not None
+        return self._receiver.own_hello()
+
+    def _broken(self, peer: int, error: FlyqError) -> None:
+        self._note(RefusedError(Refusal.FRAME, error.message), peer, "connected")
+
+    # -- upkeep ---------------------------------------------------------------------------------------------
+
+    def _schedule_tick(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._tick_due = loop.time() + self._settings.idle / 2
+        self._ticker = loop.call_at(self._tick_due, self._tick)
+
+    def _tick(self) -> None:
+        judge = asyncio.get_running_loop().time() - self._tick_due < LATE
+        for link in list(self._links.values()):
+            link.keep_alive(judge=judge)
+        self._schedule_tick()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": "a task of a transport failed", "exception": task.exception(), "task": task}
+            )
+
+    def _note(self, error: RefusedError, peer: int | None, how: str) -> None:
+        if not self._stopped:
+            self._refusals.note(error, peer, how, asyncio.get_running_loop().time())

@@ -1,0 +1,5 @@
+"""Request and response messages, by API family."""
+
+from flyq._aliases import forward_classes
+
+__getattr__ = forward_classes(__name__)

@@ -1,0 +1,56 @@
+"""The one call by which a member of a consumer group lives (O4). Ids are bytes of any kind."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, field
+
+from flyq.model.limits import (
+    MAX_ASSIGNED_PARTITIONS,
+    MAX_GROUP_ID,
+    MAX_INSTANCE_ID,
+    MAX_MEMBER_ID,
+    MAX_SUBSCRIBED_TOPICS,
+)
+from flyq.protocol.messages.core import Epoch, Id, Message, Millis, Name, Number, Result
+
+JOIN, LEAVE, LEAVE_STATIC = 0, -1, -2
+"""Member epochs that ask for something."""
+
+ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
+"""A member's `progress`: more partitions may follow shortly; the rest is still owned by other members; it has all."""
+
+GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
+MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
+Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
+
+
+class GroupHeartbeatRequest(Message):
+    """`epoch`: the member's, or one of the three above. `seq` rises with each request of the member. `leader_epoch`:
+    the newest of the coordinator's that it knows (0 = none). `owned`: what it has not released. `topics`: its
+    subscription; None = as before."""
+
+    group: GroupId
+    member: MemberId
+    epoch: Annotated[int, Meta(ge=-2, le=2**62)]
+    seq: Id
+    leader_epoch: Epoch = 0
+    owned: Partitions = field(default_factory=list)
+    topics: Annotated[list[Name], Meta(max_length=MAX_SUBSCRIBED_TOPICS)] | None = None
+    rebalance_timeout_ms: Millis = 300_000
+    instance: Annotated[bytes, Meta(min_length=1, max_length=MAX_INSTANCE_ID)] | None = None
+    assignor: Name = ""
+
+
+class GroupHeartbeatResponse(Result):
+    """`seq` is the request's. Without an error: `epoch` and `assigned` are the member's now, `session_ms` counts from
+    when the request was sent, the next heartbeat is due after `heartbeat_ms`."""
+
+    seq: Id = 0
+    leader_epoch: Epoch = 0
+    epoch: Annotated[int, Meta(ge=-2, le=2**62)] = 0
+    assigned: Partitions = field(default_factory=list)
+    session_ms: Millis = 0
+    heartbeat_ms: Millis = 0
+    progress: int = 0

@@ -1,0 +1,151 @@
+"""Committed entries into the state machine, in slices that leave the loop to others (RF12, RF14)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Protocol, TypeAlias
+
+from flyq.host.clock import Clock
+from flyq.model.errors import FlyqError
+from flyq.raft.interfaces import AppliedCallback, FailureCallback, NodeMustEnd, RestoredCallback, StateMachine
+from flyq.raft.journal_format import KIND_COMMAND, Entry
+from flyq.raft.machine_types import SnapshotData
+
+SLICE_SECONDS = 0.005
+SLICE_ENTRIES = 256
+
+Answer: TypeAlias = Callable[[int, Any], None]
+
+
+class EntrySource(Protocol):
+    """The log in memory."""
+
+    def entries(self, first: int, last: int) -> tuple[Entry, ...]:
+        """Entries `first` to `last`."""
+        ...
+
+
+class Applier:
+    """One state machine and who is told of its changes. After `on_failure` it does nothing any more (RF2)."""
+
+    def __init__(self, machine: StateMachine, clock: Clock, answer: Answer, on_failure: FailureCallback) -> None:
+        self.index = 0
+        """Raft index of the last entry that was applied, of whatever kind."""
+        self.last_command = 0
+        """Index of the last command that was applied, or of the snapshot."""
+        self.on_progress: Callable[[int], None] = lambda index: None
+        """Told after each slice."""
+        self._machine = machine
+        self._clock = clock
+        self._answer = answer
+        self._on_failure = on_failure
+        self._subscribers: list[tuple[AppliedCallback, RestoredCallback | None]] = []
+        self._source: EntrySource | None = None
+        self._commit = 0
+        self._scheduled = False
+        self._stopped = False
+        self._drained: asyncio.Future[None] | None = None
+
+    def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None) -> None:
+        """See `Consensus.subscribe`."""
+        self._subscribers.append((applied, restored))
+
+    def restore(self, snapshot: SnapshotData) -> None:
+        """Replace the state, unless it is further already (RF5). Raises what the machine or a subscriber raises."""
+        if snapshot.index <= self.index:
+            return
+        self._machine.restore(snapshot.body, snapshot.index)
+        self.index = self.last_command = snapshot.index
+        for _, restored in self._subscribers:
+            if restored is not None:
+                restored(snapshot.index)
+
+    def commit(self, source: EntrySource, index: int) -> None:
+        """Entries of `source` up to `index` are committed; they follow what was restored and committed before."""
+        self._source = source
+        self._commit = max(self._commit, index)
+        self._schedule()
+
+    async def drained(self) -> None:
+        """Returns when all that is committed is applied, or nothing will be any more. One caller at a time."""
+        if self.index < self._commit and not self._stopped:
+            self._drained = asyncio.get_running_loop().create_future()
+            await self._drained
+
+    def stop(self) -> None:
+        """Apply nothing any more."""
+        self._stopped = True
+        self._tell_drained()
+
+    def _tell_drained(self) -> None:
+        if self._drained is not None and not self._drained.done():
+            self._drained.set_result(None)
+
+    def capture(self) -> bytes:
+        """The state after `index`. Raises `FlyqError` when the machine breaks its promise, after telling of it."""
+        try:
+            return self._machine.snapshot()
+        except Exception as error:
+            failure = broken_promise(self.index, error)
+            self._fail(failure)
+            raise failure from error
+
+    def _schedule(self) -> None:
+        if not self._scheduled and not self._stopped and self.index < self._commit:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._slice)
+
+    def _slice(self) -> None:
+        """About 5 ms of loop time."""
+        self._scheduled = False
+        until = self._clock.monotonic() + SLICE_SECONDS
+        while self.index < self._commit and not self._stopped:
+            assert self._source is not None
+            entries = self._source.entries(self.index + 1, min(self._commit, self.index + SLICE_ENTRIES))
+            if not entries or not self._apply(entries, until):
+                break
+        if not self._stopped:
+            self.on_progress(self.index)
+        if self._stopped or self.index >= self._commit:
+            self._tell_drained()
+        self._schedule()
+
+    def _apply(self, entries: tuple[Entry, ...], until: float) -> bool:
+        """False when the time is over, or the node."""
+        for entry in entries:
+            try:
+                self._apply_one(entry)
+            except Exception as error:
+                self._fail(broken_promise(entry.index, error))
+                return False
+            if self._stopped or self._clock.monotonic() >= until:
+                return False
+        return True
+
+    def _apply_one(self, entry: Entry) -> None:
+        if entry.kind != KIND_COMMAND:
+            self.index = entry.index
+            self._answer(entry.index, None)
+            return
+        result = self._machine.apply(entry.index, entry.command)
+        self.index = self.last_command = entry.index
+        self._answer(entry.index, result)
+        for applied, _ in self._subscribers:
+            applied(entry.index, result)
+
+    def _fail(self, error: FlyqError) -> None:
+        self._stopped = True
+        self._on_failure(error)
+
+
+def broken_promise(index: int, error: Exception) -> FlyqError:
+    """The failure of a node whose state machine or subscriber raised."""
+    if isinstance(error, NodeMustEnd):
+        return error
+    failure = FlyqError(
+        f"the state machine or a subscriber raised {type(error).__name__} at index {index}: {error}; this is a defect "
+        "of FlyQ; the broker stops before its state can differ from what was agreed; please report it"
+    )
+    failure.__cause__ = error
+    return failure

@@ -1,0 +1,1 @@
+"""The Raft state machine around PySyncObj, without I/O."""

@@ -1,0 +1,155 @@
+"""A node's role, its election timer and PreVote. The library grants and counts the votes (RF8)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from flyq.raft.core.library import Library
+from flyq.raft.core.peers import Peers
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.machine_types import MS, RaftBroken, Role
+from flyq.raft.messages import VoteReply, VoteRequest
+
+
+class Election:
+    """Owns `role` and `leader`, the id of the current term's leader if it is known."""
+
+    def __init__(
+        self, state: PersistentState, peers: Peers, library: Library, now: int, random: Callable[[], float]
+    ) -> None:
+        self._config, self._state, self._peers, self._library = state.config, state, peers, library
+        self._random = random
+        self.role = Role.FOLLOWER
+        self.leader: int | None = None
+        self.round = 0
+        self.grace_until = now
+        """After a stall of this process, no peer times out before this time (RF10)."""
+        self._pre_votes: set[int] = set()
+        self._request: VoteRequest | None = None
+        # A lease that this node supported before it restarted may still be valid. There was none in term 0.
+        self._heard_at = now if state.term else now - self._config.election_min_ms * MS
+        self._timeout_at = now
+        if peers.by_id:
+            self.reset_timer(now)
+
+    def reset_timer(self, now: int) -> None:
+        """Start a random election timeout. It is short in term 0, where there is no leader to disrupt."""
+        low, high = self._config.election_min_ms, self._config.election_max_ms
+        if not self._state.term:
+            low, high = self._config.heartbeat_ms, 4 * self._config.heartbeat_ms
+        self._timeout_at = now + low * MS + int((high - low) * MS * self._random())
+
+    def deadline(self) -> int:
+        """When `on_timeout` is due."""
+        return max(self._timeout_at, self.grace_until)
+
+    def on_stalled(self, now: int) -> None:
+        """Leave time to read the messages that arrived during the stall."""
+        if self._peers.by_id:
+            self.grace_until = now + self._config.stall_grace_ms * MS
+
+    # -- following --------------------------------------------------------------------------------------------
+
+    def step_down(self, now: int) -> None:
+        """Become a follower with no known leader."""
+        self._library.step_down()
+        self.role, self.leader = Role.FOLLOWER, None
+        self.reset_timer(now)
+
+    def set_term(self, term: int, vote: int | None, now: int) -> None:
+        """Store a term and vote, and step down if the term is new (RF6)."""
+        if term > self._state.term:
+            self.step_down(now)
+        self._library.set_term(term, vote)
+
+    def on_leader_message(self, leader: int, now: int) -> None:
+        """Follow the leader of the current term. Raises `RaftBroken` if the term already has another (RF7)."""
+        if self.leader is None:
+            self.step_down(now)
+        elif self.leader != leader:
+            raise RaftBroken(
+                f"nodes {self.leader} and {leader} both lead term {self._state.term}: a data folder was restored or "
+                "copied; stop both brokers and keep all data directories: either may hold acknowledged commands"
+            )
+        self.leader, self._heard_at = leader, now
+        self.reset_timer(now)
+
+    def heard_leader(self, now: int) -> bool:
+        """Whether a leader was heard within the minimum election timeout."""
+        return now - self._heard_at < self._config.election_min_ms * MS
+
+    def on_vote_request(self, peer: int, request: VoteRequest, now: int, *, leader_active: bool) -> None:
+        """Respond even to refuse, so that the candidate learns this node's term."""
+        state, term, granted = self._state, self._state.term, False
+        # Defect disruptive-vote: any candidate deposes a live leader, whose lease may still be valid.
+        if not leader_active or (request.transfer and not request.pre):
+            if state.full:
+                granted = self._library.grants_vote(peer, request)
+            elif request.term > term and not request.pre:
+                self._library.set_term(request.term, None)
+        voted = granted and not request.pre
+        if state.term != term:
+            self.step_down(now)
+        elif voted:
+            self.reset_timer(now)
+        self._peers.send(
+            peer, VoteReply(state.term, request.round, request.pre, granted), state.vote_seq if voted else 0
+        )
+
+    # -- campaigning ------------------------------------------------------------------------------------------
+
+    def _eligible(self) -> bool:
+        state = self._state
+        return state.full and not state.term_pending() and not state.writer_stalled and state.installing is None
+
+    def on_timeout(self, now: int) -> None:
+        """Start a PreVote."""
+        self.reset_timer(now)
+        if self._eligible():
+            # Defect no-prevote: an isolated node keeps raising its term, and deposes the leader when it returns.
+            self._library.step_down()
+            self._start_round(Role.PRE_CANDIDATE, (self._state.log.last_index, self._state.log.last_term))
+            self._count_pre_vote(self._config.node_id)
+
+    def on_timeout_now(self, peer: int, term: int) -> None:
+        """Campaign without a PreVote, if the library accepts the request as the current leader's."""
+        if self.role is Role.FOLLOWER and self._eligible() and (last := self._library.campaign(peer, term)):
+            self._start_round(Role.CANDIDATE, last, transfer=True)
+
+    def _start_round(self, role: Role, last: tuple[int, int] | None, *, transfer: bool = False) -> None:
+        self.role, self.leader = role, None
+        self.round += 1
+        self._pre_votes.clear()
+        if last is not None:
+            self._request = VoteRequest(self._state.term, self.round, role is Role.PRE_CANDIDATE, transfer, *last)
+            for peer in self._peers.by_id:
+                self._peers.send(peer, self._request)
+
+    def on_peer_up(self, peer: int) -> None:
+        """Ask a peer that connects during an election, which would otherwise have to time out."""
+        if self.role is Role.CANDIDATE and self._request is not None:
+            self._peers.send(peer, self._request)
+
+    def on_vote_reply(self, peer: int, response: VoteReply) -> None:
+        """Count a vote granted in the current round."""
+        if not response.granted or response.round != self.round:
+            return
+        if response.pre and self.role is Role.PRE_CANDIDATE:
+            self._count_pre_vote(peer)
+        elif not response.pre and self.role is Role.CANDIDATE and response.term == self._state.term:
+            self._library.count_vote(peer, response.term)
+            self._check_won()
+
+    def _count_pre_vote(self, node: int) -> None:
+        self._pre_votes.add(node)
+        if len(self._pre_votes) >= self._peers.majority:
+            self._start_round(Role.CANDIDATE, self._library.campaign())
+
+    def on_term_durable(self, now: int) -> None:
+        """The timeout starts after the write, so that a node with a slow disk can still be elected (RF16)."""
+        self.reset_timer(now)
+        self._check_won()  # Defect sole-voter-election: a sole voter leads before its vote is durable.
+
+    def _check_won(self) -> None:
+        if self._library.is_leader():
+            self.role, self.leader = Role.LEADER, self._config.node_id

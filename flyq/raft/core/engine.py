@@ -1,0 +1,46 @@
+"""The machine with a clock. `pysyncobj_guard.check_library` comes before the import of this module."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from flyq.host.clock import Clock
+from flyq.raft.core.machine import Machine
+from flyq.raft.machine_types import Boot, Event, Propose, RaftConfig, Ready, Received, Tick
+from flyq.raft.messages import Message
+
+
+class Engine:
+    """Timestamps events and batches the proposals of one turn."""
+
+    def __init__(self, config: RaftConfig, boot: Boot, clock: Clock, random: Callable[[], float]) -> None:
+        self._clock = clock
+        self.machine = Machine(config, boot, self.now(), random)
+        self._queued: list[Propose] = []
+
+    def now(self) -> int:
+        """Microseconds of the clock that counts suspend."""
+        return int(self._clock.monotonic() * 1_000_000)
+
+    def propose(self, ticket: int, kind: int, command: bytes, expires_at: int) -> None:
+        """Queue a proposal; the next `tick` submits it."""
+        self._queued.append(Propose(ticket, command, expires_at, kind))
+
+    def tick(self) -> None:
+        """Submit the queued proposals and handle timeouts."""
+        if self._queued:
+            queued, self._queued = self._queued, []
+            self.machine.propose(queued)
+        self.handle(Tick())
+
+    def receive(self, peer: int, life: bytes, message: Message) -> None:
+        """A message of an authenticated peer."""
+        self.handle(Received(peer, life, message))
+
+    def handle(self, event: Event) -> None:
+        """Any other event."""
+        self.machine.handle(event, self.now())
+
+    def take_ready(self) -> Ready:
+        """The work produced since the last call."""
+        return self.machine.ready()

@@ -1,0 +1,150 @@
+"""One term of leadership: proposals, heartbeats, the lease and leadership transfer (RF8, RF10, RF13)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flyq.raft.core.library import Library
+from flyq.raft.core.peers import Peers
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.core.progress import Progress
+from flyq.raft.machine_types import MS, Outcome, Propose, Result
+from flyq.raft.messages import AppendReply, SnapshotReply, TimeoutNow
+from flyq.raft.pending import PendingTable
+
+
+class Leader:
+    """Created when the node wins an election and discarded when it steps down. Appends to `outcomes`."""
+
+    def __init__(
+        self, state: PersistentState, peers: Peers, library: Library, outcomes: list[Outcome], now: int
+    ) -> None:
+        self._config, self._state, self._peers, self._library = state.config, state, peers, library
+        self._outcomes = outcomes
+        self.progress = {peer: Progress(peer, state, peers, library) for peer in peers.by_id}
+        inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)  # the last entry is the no-op
+        self.pending = PendingTable(self._config.max_pending_bytes, inherited)
+        self._elected_at = self._heartbeat_at = now
+        self._confirmed = dict.fromkeys(peers.by_id, -1)  # the newest send time that each follower echoed
+        self.transferring = False
+        """Set for the rest of the term: the lease is given up and proposals are rejected."""
+        self._targets: list[int] = []
+        self._transfer_ends = self._second_target_at = 0
+
+    def propose(self, proposals: Iterable[Propose]) -> None:
+        """Append the proposals that are within the limits, and reject the others."""
+        accepted: list[Propose] = []
+        first = self._state.log.last_index + 1
+        for proposal in proposals:
+            if len(proposal.command) > self._config.max_command_bytes:
+                self._outcomes.append(Outcome(proposal.ticket, Result.TOO_LARGE))
+            elif self.pending.add(first + len(accepted), proposal):
+                accepted.append(proposal)
+            else:
+                self._outcomes.append(Outcome(proposal.ticket, Result.BUSY))
+        self._library.propose(accepted)
+
+    def replicate(self, now: int) -> None:
+        """Send new entries, and heartbeats when they are due."""
+        heartbeat = now >= self._heartbeat_at
+        if heartbeat:
+            self._heartbeat_at = now + self._config.heartbeat_ms * MS
+        for peer in self._peers.connected():
+            self.progress[peer].send(now, heartbeat)
+
+    def on_reply(self, peer: int, response: AppendReply | SnapshotReply, now: int) -> None:
+        """Handle a follower's response."""
+        if response.term != self._state.term:  # Defect stale-response: responses of earlier terms count.
+            return
+        if not response.rejoin:  # Defect receipt-time: responses buffered during a stall keep a deposed leader alive.
+            self._confirmed[peer] = max(self._confirmed[peer], min(response.sent_at, now))
+        progress = self.progress[peer]
+        if isinstance(response, AppendReply):
+            before = max(progress.match, self._state.commit)
+            progress.on_reply(response)
+            if progress.match > before:
+                self.advance_commit()
+            if peer in self._targets:
+                self._send_timeout_now(peer)
+        elif progress.sender is not None:
+            progress.sender.on_reply(response)
+
+    def advance_commit(self) -> None:
+        """Complete the proposals that the library now commits."""
+        self._library.advance_commit()
+        self._outcomes += self.pending.committed(self._state.commit)
+
+    def on_connection_changed(self, peer: int, *, restarted: bool) -> None:
+        """Restart replication to the peer, and replace it if it was the transfer target and has disconnected."""
+        self.progress[peer].on_connection_changed(restarted=restarted)
+        if restarted:
+            self._confirmed[peer] = -1
+        if peer in self._targets and peer not in self._peers.connected():
+            self._targets.remove(peer)
+            self._add_target()
+
+    def snapshot_in_transit(self) -> int | None:
+        """The index of the oldest snapshot that is being sent."""
+        return min((p.sender.snapshot.index for p in self.progress.values() if p.sender is not None), default=None)
+
+    # -- lease and timeouts -----------------------------------------------------------------------------------
+
+    def has_lease(self, now: int) -> bool:
+        """Whether no other node can have been elected: followers refuse to vote for longer than `lease_ms`."""
+        confirmed = self._quorum_time(now)
+        return not self.transferring and confirmed >= self._elected_at and now - confirmed < self._config.lease_ms * MS
+
+    def _quorum_time(self, now: int) -> int:
+        return sorted(self._confirmed.values())[1 - self._peers.majority] if self._confirmed else now
+
+    def deadline(self) -> int:
+        """When `tick` is next due."""
+        due = min(self._heartbeat_at, self._transfer_ends) if self.transferring else self._heartbeat_at
+        expiry = self.pending.next_expiry()
+        return due if expiry is None else min(due, expiry)
+
+    def tick(self, now: int, *, check_quorum: bool) -> bool:
+        """Handle timeouts, and return whether the node remains the leader."""
+        self._outcomes += self.pending.expire(now)
+        if self._state.writer_stalled and self.progress:  # RF1c
+            if (successor := self._most_current(self._successors())) is not None:
+                self._peers.send(successor, TimeoutNow(self._state.term))
+            return False
+        if self.transferring:
+            if now >= self._transfer_ends:
+                return False
+            if now >= self._second_target_at and len(self._targets) == 1:  # the first may hang, or its disk
+                self._add_target()
+        silence = now - max(self._quorum_time(now), self._elected_at)
+        return not check_quorum or silence < self._config.fallback_ms * MS
+
+    # -- leadership transfer ----------------------------------------------------------------------------------
+
+    def start_transfer(self, target: int | None, now: int) -> None:
+        """Transfer to `target`. Without one, try the most current follower, and a second after half the time."""
+        if not self.transferring:
+            timeout = self._config.election_min_ms * MS
+            self.transferring, self._transfer_ends = True, now + timeout
+            self._second_target_at = now + (timeout // 2 if target is None else timeout)
+            self._add_target(target)
+
+    def transfer_failed(self) -> bool:
+        """Whether a transfer has no target left."""
+        return self.transferring and not self._targets
+
+    def _successors(self) -> list[int]:
+        return [peer for peer in self._peers.connected() if not self.progress[peer].rejoin]
+
+    def _most_current(self, peers: list[int]) -> int | None:
+        return max(peers, key=lambda peer: (self.progress[peer].match, self._confirmed[peer]), default=None)
+
+    def _add_target(self, preferred: int | None = None) -> None:
+        eligible = [peer for peer in self._successors() if peer not in self._targets]
+        target = preferred if preferred in eligible else self._most_current(eligible)
+        if target is not None:
+            self._targets.append(target)
+            self._send_timeout_now(target)
+
+    def _send_timeout_now(self, peer: int) -> None:
+        if self._library.can_transfer_to(peer):
+            self._peers.send(peer, TimeoutNow(self._state.term))

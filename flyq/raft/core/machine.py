@@ -1,0 +1,293 @@
+"""One Raft node without I/O, clock or randomness of its own. It routes events to the parts that own the state.
+
+The caller must:
+- pass `now` in microseconds of a monotonic clock that counts suspend;
+- call `ready` after each batch of events and act on it before the next, and send a `Tick` by `deadline`;
+- run the steps in order on one thread, and report the last of each group with `StepDone`;
+- report a lost connection before the one that replaces it;
+- after a pause of more than 200 ms, send `Stalled` before any message that arrived meanwhile (RF10);
+- stop the process on a failed step or any exception from here (RF2).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from flyq.raft import machine_types as events
+from flyq.raft import messages
+from flyq.raft.core.elections import Election
+from flyq.raft.core.follower import Follower
+from flyq.raft.core.leader import Leader
+from flyq.raft.core.library import Library
+from flyq.raft.core.peers import Peers
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.core.progress import Progress
+from flyq.raft.core.rejoin import Rejoin
+from flyq.raft.journal_format import Entry
+from flyq.raft.machine_types import MS, Boot, Outcome, RaftBroken, RaftConfig, Ready, Result, Role, SnapshotData, Status
+
+_TERM_NOT_ADOPTED = (
+    messages.Hello,
+    messages.VoteRequest,
+    messages.TermQuery,
+    messages.TermReply,
+    messages.RejoinDemand,
+)
+
+
+class Machine:
+    """`boot` is the state loaded from disk. `random` returns numbers in [0, 1)."""
+
+    def __init__(self, config: RaftConfig, boot: Boot, now: int, random: Callable[[], float]) -> None:
+        self.config, self.id = config.validate(), config.node_id
+        self._now, self._random = now, random
+        self._state = state = PersistentState(config, boot)
+        self._peers, self._library = Peers(state), Library(state)
+        self._election = Election(state, self._peers, self._library, now, random)
+        self._follower = Follower(state, self._peers, self._library)
+        self._leader: Leader | None = None
+        self._rejoin = None if boot.full else self._new_rejoin(loss_accepted=boot.loss_accepted)
+        self.log, self.peers, self.others = state.log, self._peers.by_id, tuple(self._peers.by_id)
+        self._outcomes: list[Outcome] = []
+        self._restore: SnapshotData | None = None
+        self._reported = self.role, self.term, self.leader
+
+    def handle(self, event: events.Event, now: int) -> None:
+        """Process one event. Raises `RaftBroken` if the cluster's state is contradictory."""
+        self._now = now = max(self._now, now)
+        if isinstance(event, events.Tick):
+            self._on_tick(now)
+        elif isinstance(event, events.Received):
+            if self.peers[event.peer].life == event.life:
+                self._on_message(event.peer, event.message, now)
+        elif isinstance(event, events.StepDone):
+            self._on_step_done(event, now)
+        elif isinstance(event, events.Propose):
+            self.propose((event,))
+        elif isinstance(event, events.SnapshotTaken):
+            self._state.save_snapshot(event.index, event.body)
+        elif isinstance(event, events.PeerUp | events.PeerDown):
+            self._on_connection_changed(event)
+        elif isinstance(event, events.IncarnationSeen):
+            self._peers.note_incarnation(event.peer, event.incarnation)
+        elif isinstance(event, events.Stalled):
+            self._election.on_stalled(now)
+            self._state.reset_stall_timer(now)  # the writer's completions were delayed too
+        elif isinstance(event, events.TransferRequest) and self._leader is not None:
+            self._leader.start_transfer(event.target, now)
+        self._apply_transitions()
+
+    def propose(self, proposals: Iterable[events.Propose]) -> None:
+        """Process several `Propose` events at once. They are never forwarded to the leader (RF13)."""
+        if self._leader is None or self._leader.transferring:
+            self._outcomes += [Outcome(each.ticket, Result.NOT_LEADER, leader=self.leader) for each in proposals]
+        else:
+            self._leader.propose(proposals)
+
+    def ready(self) -> Ready:
+        """Return the work produced since the last call."""
+        state, election = self._state, self._election
+        if self._leader is not None:
+            if not self._library.is_leader():
+                raise RaftBroken("PySyncObj stepped down unexpectedly; this is a bug in FlyQ, please report it")
+            self._leader.replicate(self._now)
+        current = election.role, state.term, election.leader
+        change = events.Leadership(*current) if current != self._reported else None
+        steps, outgoing = state.take_steps(self._now), self._peers.take_messages()
+        ready = Ready(steps, outgoing, self._restore, state.commit, self._outcomes.copy(), change)
+        self._reported, self._restore = current, None
+        self._outcomes.clear()
+        return ready
+
+    def deadline(self) -> int:
+        """When the next `Tick` is due."""
+        due = [self._state.stall_deadline(), self._rejoin.deadline() if self._rejoin else None]
+        if self._leader is not None:
+            due.append(self._leader.deadline())
+        elif not self._state.term_pending():
+            due.append(self._election.deadline())
+        return min((at for at in due if at is not None), default=self._now + self.config.heartbeat_ms * MS)
+
+    # -- events -----------------------------------------------------------------------------------------------
+
+    def _apply_transitions(self) -> None:
+        """Create or discard the state that belongs to a term or a role."""
+        if self._follower.term != self._state.term:
+            self._follower.start_term()
+        if self._leader is None:
+            if self._election.role is Role.LEADER:
+                self._leader = Leader(self._state, self._peers, self._library, self._outcomes, self._now)
+            elif self._rejoin is not None:
+                self._rejoin.on_match(self._follower.match())
+            return
+        if self._leader.transfer_failed():
+            self._election.step_down(self._now)
+        if self._election.role is not Role.LEADER:
+            self._outcomes += self._leader.pending.abandon()
+            self._leader = None
+
+    def _on_tick(self, now: int) -> None:
+        self._state.check_writer(now)
+        if self._rejoin is not None:
+            self._rejoin.tick(now)
+        if self._leader is not None:
+            if not self._leader.tick(now, check_quorum=now >= self._election.grace_until):
+                self._election.step_down(now)
+        elif now >= self._election.deadline():
+            self._election.on_timeout(now)
+
+    def _on_message(self, peer: int, message: messages.Message, now: int) -> None:
+        state, election = self._state, self._election
+        # Defect response-term-ignored: a higher term in a response does not make a node step down.
+        if message.term > state.term and not isinstance(message, _TERM_NOT_ADOPTED):
+            election.set_term(message.term, None, now)
+            self._apply_transitions()
+        if isinstance(message, (messages.AppendReply, messages.SnapshotReply)):
+            if self._leader is not None:
+                self._leader.on_reply(peer, message, now)
+        elif isinstance(message, (messages.Append, messages.SnapshotChunk)):
+            self._on_leader_message(peer, message, now)
+        elif isinstance(message, messages.VoteRequest):
+            active = election.heard_leader(now) if self._leader is None else not self._leader.transferring
+            election.on_vote_request(peer, message, now, leader_active=active)
+        elif isinstance(message, messages.VoteReply):
+            election.on_vote_reply(peer, message)
+        elif isinstance(message, messages.TimeoutNow):
+            election.on_timeout_now(peer, message.term)
+        elif isinstance(message, messages.TermQuery):
+            self._peers.note_rejoining(peer)
+            self._peers.send(peer, messages.TermReply(state.term, message.nonce, not state.full))
+        elif isinstance(message, messages.TermReply) and self._rejoin is not None:
+            self._rejoin.on_term_reply(peer, message, now)
+        elif isinstance(message, messages.RejoinDemand) and self._rejoin is None:
+            if election.role is not Role.FOLLOWER:
+                election.step_down(now)
+            state.set_marker(False)
+            self._rejoin = self._new_rejoin(loss_accepted=False)
+
+    def _on_leader_message(self, peer: int, message: messages.Append | messages.SnapshotChunk, now: int) -> None:
+        if message.term == self._state.term:
+            self._election.on_leader_message(peer, now)
+            if self._rejoin is not None:
+                self._rejoin.on_leader_message(message.last_index)
+        if isinstance(message, messages.Append):
+            self._follower.on_append(peer, message)
+        else:
+            self._follower.on_snapshot_chunk(peer, message)
+
+    def _on_step_done(self, done: events.StepDone, now: int) -> None:
+        state, durable, rejoined = self._state, self._state.durable, False
+        for step in state.complete(done, now):
+            if step.seq == state.vote_seq:
+                self._election.on_term_durable(now)
+                self._apply_transitions()
+            elif isinstance(step, events.InstallSnapshot):
+                self._restore = step.snapshot
+            elif isinstance(step, events.SaveSnapshot):
+                state.compact(step.snapshot, self._leader.snapshot_in_transit() if self._leader else None)
+            elif self._rejoin is not None and step.seq == self._rejoin.marker_seq:
+                self._rejoin, rejoined = None, True
+                self._election.reset_timer(now)
+        self._peers.release()
+        if self._leader is not None:
+            if state.durable > durable:
+                self._leader.advance_commit()
+        elif (rejoined or (state.durable > durable and self._follower.verified)) and self.leader is not None:
+            self._follower.acknowledge(self.leader)
+
+    def _on_connection_changed(self, event: events.PeerUp | events.PeerDown) -> None:
+        restarted = False
+        if isinstance(event, events.PeerUp):
+            restarted = self._peers.connect(event)
+            self._election.on_peer_up(event.peer)
+        else:
+            self._peers.disconnect(event.peer)
+        if restarted and self._rejoin is not None:
+            self._rejoin.on_peer_restarted(event.peer)
+        if self._leader is not None:
+            self._leader.on_connection_changed(event.peer, restarted=restarted)
+
+    def _new_rejoin(self, *, loss_accepted: bool) -> Rejoin:
+        nonce = int(self._random() * 2**53)
+        return Rejoin(self._state, self._peers, self._election, nonce, self._now, loss_accepted=loss_accepted)
+
+    # -- queries ----------------------------------------------------------------------------------------------
+
+    @property
+    def role(self) -> Role:
+        """The current role. Use `has_lease` to decide whether to act as the leader."""
+        return self._election.role
+
+    @property
+    def leader(self) -> int | None:
+        """The current term's leader, if known."""
+        return self._election.leader
+
+    @property
+    def term(self) -> int:
+        """The current term, which may not be durable yet."""
+        return self._state.term
+
+    @property
+    def vote(self) -> int | None:
+        """The node voted for in this term."""
+        return self._state.vote
+
+    @property
+    def commit(self) -> int:
+        """The commit index."""
+        return self._state.commit
+
+    @property
+    def durable(self) -> int:
+        """The last index on the local disk."""
+        return self._state.durable
+
+    @property
+    def full(self) -> bool:
+        """False while the node rejoins."""
+        return self._state.full
+
+    @property
+    def snapshot(self) -> SnapshotData | None:
+        """The newest durable snapshot."""
+        return self._state.snapshot
+
+    @property
+    def progress(self) -> dict[int, Progress]:
+        """Replication state by follower; empty unless this node leads."""
+        return self._leader.progress if self._leader else {}
+
+    def has_lease(self, now: int) -> bool:
+        """Whether this node is certainly the leader at `now` (RF10)."""
+        return self._leader is not None and self._leader.has_lease(now)
+
+    is_leader = has_lease
+
+    def transfer_finished(self) -> bool:
+        """Whether a node that began a leadership transfer may stop. Until then the candidate may need its vote."""
+        connected = self._peers.connected()
+        electing = len(connected) + 1 >= self._peers.majority and self.vote in (None, *connected)
+        return self._leader is None and (self.leader is not None or not electing)
+
+    def entries(self, first: int, last: int) -> tuple[Entry, ...]:
+        """The committed entries from `first` to `last`. Empty if a snapshot to be restored has replaced them."""
+        return self.log.slice(first, min(last, self.commit)) if first > self.log.base_index else ()
+
+    def status(self, now: int | None = None) -> Status:
+        """The node's status at `now`, or at the last event."""
+        return Status(
+            node_id=self.id,
+            role=self.role,
+            term=self.term,
+            leader=self.leader,
+            has_lease=self.has_lease(self._now if now is None else now),
+            full=self.full,
+            commit=self.commit,
+            durable=self.durable,
+            last_index=self.log.last_index,
+            base_index=self.log.base_index,
+            matched={peer: progress.match for peer, progress in self.progress.items()},
+            pending_proposals=len(self._leader.pending) if self._leader else 0,
+            writer_stalled=self._state.writer_stalled,
+        )

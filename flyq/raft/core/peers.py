@@ -1,0 +1,89 @@
+"""The other voters: which are connected, and the messages waiting to be sent to them."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.machine_types import PeerUp
+from flyq.raft.messages import Message, RejoinDemand
+
+
+class Peer(msgspec.Struct):
+    """Another voter. A `life` is the random id of one run of its process; it is None while disconnected."""
+
+    life: bytes | None = None
+    last_life: bytes | None = None
+    incarnation: int = 0
+    incarnation_life: bytes | None = None
+    rejoined_life: bytes | None = None
+    """A process that is rejoining or has rejoined, and is not told to again."""
+
+
+class Peers:
+    """Holds each outgoing message until the term or vote that it reveals is durable (RF4)."""
+
+    def __init__(self, state: PersistentState) -> None:
+        self._state = state
+        self.by_id = {node: Peer() for node in state.config.voters if node != state.config.node_id}
+        self.majority = len(state.config.voters) // 2 + 1
+        self._outgoing: list[tuple[int, Message]] = []
+        self._held: dict[tuple[int, type[Message]], tuple[int, Message]] = {}
+
+    def connected(self) -> list[int]:
+        """The ids of the connected peers."""
+        return [node for node, peer in self.by_id.items() if peer.life is not None]
+
+    def connect(self, hello: PeerUp) -> bool:
+        """Record a connection, and return whether the peer has restarted or is rejoining. A peer that runs on an
+        older copy of its data directory is told to rejoin (RF19)."""
+        peer = self.by_id[hello.peer]
+        restarted = hello.rejoin or hello.life != peer.last_life
+        if restarted:
+            self._held = {key: held for key, held in self._held.items() if key[0] != hello.peer}
+        peer.life = peer.last_life = hello.life
+        if hello.rejoin:
+            peer.rejoined_life = hello.life
+        reused = hello.incarnation == peer.incarnation and peer.incarnation_life not in (None, hello.life)
+        if hello.life != peer.rejoined_life and (reused or hello.incarnation < peer.incarnation):
+            self.send(hello.peer, RejoinDemand(self._state.term, hello.incarnation))
+        elif hello.incarnation >= peer.incarnation:
+            peer.incarnation, peer.incarnation_life = hello.incarnation, hello.life
+        return restarted
+
+    def disconnect(self, node: int) -> None:
+        """Messages to the peer are dropped until it connects again."""
+        self.by_id[node].life = None
+
+    def note_incarnation(self, node: int, incarnation: int) -> None:
+        """Record an incarnation found in the metadata."""
+        peer = self.by_id[node]
+        if incarnation > peer.incarnation:
+            peer.incarnation, peer.incarnation_life = incarnation, None
+
+    def note_rejoining(self, node: int) -> None:
+        """Record that the connected process has begun to rejoin."""
+        self.by_id[node].rejoined_life = self.by_id[node].life
+
+    def send(self, node: int, message: Message, after: int = 0) -> None:
+        """Send once the term and step `after` are durable. Only the newest message of each type is held (RF1b)."""
+        if self.by_id[node].life is None:
+            return
+        after = max(after, self._state.term_seq)
+        if after > self._state.done_seq:
+            self._held.pop((node, type(message)), None)
+            self._held[node, type(message)] = after, message
+        else:
+            self._outgoing.append((node, message))
+
+    def release(self) -> None:
+        """Send the held messages whose steps have completed, and drop those of past terms."""
+        held, self._held = self._held, {}
+        for (node, _), (after, message) in held.items():
+            if message.term == self._state.term:
+                self.send(node, message, after)
+
+    def take_messages(self) -> list[tuple[int, Message]]:
+        """Return the messages that can be sent now."""
+        outgoing, self._outgoing = self._outgoing, []
+        return outgoing

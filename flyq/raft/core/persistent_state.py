@@ -1,0 +1,183 @@
+"""A node's term, vote, log and snapshot in memory, and the queue of writes that makes them durable."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from flyq.raft.core.raft_log import RaftLog, total_cost
+from flyq.raft.machine_types import (
+    MS,
+    AppendGroup,
+    Boot,
+    InstallSnapshot,
+    NoteCommit,
+    RaftBroken,
+    RaftConfig,
+    SaveSnapshot,
+    SetMarker,
+    SnapshotData,
+    Step,
+    StepDone,
+    StoreTerm,
+    Truncate,
+)
+
+
+class PersistentState:
+    """Changes take effect in memory at once. Each queues a numbered step, durable when `done_seq` reaches it."""
+
+    def __init__(self, config: RaftConfig, boot: Boot) -> None:
+        self.config = config
+        self.term, self.vote = boot.term, boot.vote
+        self.full = boot.full
+        """False while the node rejoins."""
+        self.snapshot = boot.snapshot
+        base = boot.snapshot or SnapshotData(0, 0, b"")
+        self.log = RaftLog(base.index, base.term, boot.entries)
+        self.commit = self._noted_commit = max(base.index, min(boot.commit, self.log.last_index))
+        self.durable = self._queued_index = self.log.last_index
+        self.generation = 0
+        """Incremented when entries are removed, so that earlier writes no longer raise `durable` (RF1)."""
+        self.undurable_bytes = 0
+        self.installing: InstallSnapshot | None = None
+        self.writer_stalled = False
+        self.term_seq = self.vote_seq = 0
+        """The steps that store the current term and the current vote."""
+        self.done_seq = self._seq = 0
+        self._queued: list[tuple[Step, int]] = []  # each with the journal's last index after it
+        self._in_flight: deque[tuple[Step, int]] = deque()
+        self._stall_at = 0
+
+    def set_term(self, term: int, vote: int | None) -> None:
+        """Store a term and vote. Only the library calls this."""
+        if self._queued and isinstance(self._queued[-1][0], StoreTerm):  # superseded before the writer saw it
+            self._queued.pop()
+            self._seq -= 1
+        self.vote_seq = self._queue(StoreTerm(self._seq + 1, self.generation, term, vote))
+        if term != self.term:
+            self.term_seq = self.vote_seq
+        self.term, self.vote = term, vote
+
+    def term_pending(self) -> bool:
+        """Whether the current term or vote is not durable yet."""
+        return self.vote_seq > self.done_seq
+
+    def raise_commit(self, index: int) -> None:
+        """The commit index never falls, and does not move during a snapshot install (RF9)."""
+        if index > self.commit and self.installing is None:
+            self.commit = index
+
+    def check_conflict(self, index: int) -> None:
+        """Raise `RaftBroken` if the entry that conflicts with the leader's log is committed (RF7)."""
+        if index <= self.commit:
+            raise RaftBroken(
+                f"the leader of term {self.term} has another entry {index} than the one committed here: the cluster "
+                "has lost acknowledged commands; keep all data folders as they are and restore a backup"
+            )
+
+    def truncate(self, index: int) -> None:
+        """Remove the conflicting entries from `index` on, as a separate durable step (RF3b)."""
+        self.check_conflict(index)
+        self._new_generation(index - 1)
+        self.log.truncate_from(index)
+        self._queued_index = index - 1
+        self._queue(Truncate(self._seq + 1, self.generation, index))
+
+    def install(self, snapshot: SnapshotData) -> None:
+        """Replace the log with the leader's snapshot (RF1a)."""
+        self._new_generation(self.commit)
+        self.log.reset(snapshot.index, snapshot.term)
+        self._queued_index = snapshot.index
+        self.installing = InstallSnapshot(self._seq + 1, self.generation, snapshot)
+        self._queue(self.installing)
+
+    def save_snapshot(self, index: int, body: bytes) -> None:
+        """Write a local snapshot, unless a newer one exists or is being installed."""
+        term = self.log.term_at(index)
+        if index <= self.commit and term is not None and self.installing is None and self._is_newer(index):
+            self._queue_appends()
+            self._queue(SaveSnapshot(self._seq + 1, self.generation, SnapshotData(index, term, body)))
+
+    def compact(self, saved: SnapshotData, sending: int | None) -> None:
+        """Drop entries that a durable snapshot covers. Those after `sending`, a snapshot in transit, are kept:
+        its receiver would otherwise need another snapshot (RF9)."""
+        if self._is_newer(saved.index):
+            self.snapshot = saved
+            base = min(saved.index, self.log.tail_start(self.config.tail_bytes))
+            if sending is not None:
+                base = min(base, max(sending, self.log.tail_start(self.config.max_undurable_bytes)))
+            self.log.compact(base)
+
+    def set_marker(self, full: bool) -> int:
+        """Write or remove the membership marker, and return the step's number. Only removal takes effect at once."""
+        self.full &= full
+        return self._queue(SetMarker(self._seq + 1, self.generation, full))
+
+    def _is_newer(self, index: int) -> bool:
+        return self.snapshot is None or index > self.snapshot.index
+
+    def _new_generation(self, kept: int) -> None:
+        self._queue_appends()
+        self.generation += 1
+        self.durable = min(self.durable, kept)
+
+    # -- the write queue --------------------------------------------------------------------------------------
+
+    def _queue(self, step: Step) -> int:
+        self._seq = step.seq
+        self._queued.append((step, self._queued_index))
+        return step.seq
+
+    def _queue_appends(self) -> None:
+        if self._queued_index < self.log.last_index:
+            entries = self.log.slice(self._queued_index + 1, self.log.last_index)
+            self.undurable_bytes += total_cost(entries)
+            self._queued_index = self.log.last_index
+            self._queue(AppendGroup(self._seq + 1, self.generation, entries))
+
+    def take_steps(self, now: int) -> list[Step]:
+        """Return the steps that the writer has not been given yet."""
+        self._queue_appends()
+        if self.commit > self._noted_commit and self.installing is None:
+            self._noted_commit = self.commit
+            self._queue(NoteCommit(self._seq + 1, self.generation, self.commit))
+        if not self._queued:
+            return []
+        if not self._in_flight:
+            self.reset_stall_timer(now)
+        queued, self._queued = self._queued, []
+        self._in_flight += queued
+        return [step for step, _ in queued]
+
+    def complete(self, done: StepDone, now: int) -> list[Step]:
+        """Record the writer's progress, and return the steps that became durable."""
+        finished = []
+        while self._in_flight and self._in_flight[0][0].seq <= done.seq:
+            step, last_index = self._in_flight.popleft()
+            self.done_seq, self.writer_stalled = step.seq, False
+            self.reset_stall_timer(now)
+            if step.generation == self.generation:
+                self.durable = max(self.durable, last_index)
+            if isinstance(step, AppendGroup):
+                self.undurable_bytes -= total_cost(step.entries)
+            elif isinstance(step, InstallSnapshot):
+                self.installing, self.snapshot = None, step.snapshot
+                self.commit = self._noted_commit = max(self.commit, step.snapshot.index)
+            elif isinstance(step, SetMarker):
+                self.full = step.full
+            if not (done.refused and step.seq == done.seq):
+                finished.append(step)
+        return finished
+
+    def reset_stall_timer(self, now: int) -> None:
+        """Give the writer a full `writer_stall_ms` to complete its next step."""
+        self._stall_at = now + self.config.writer_stall_ms * MS
+
+    def stall_deadline(self) -> int | None:
+        """When `check_writer` is next due."""
+        return self._stall_at if self._in_flight and not self.writer_stalled else None
+
+    def check_writer(self, now: int) -> None:
+        """Set `writer_stalled` if no step has completed for too long (RF1c)."""
+        if self._in_flight and now >= self._stall_at:
+            self.writer_stalled = True

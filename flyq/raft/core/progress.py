@@ -1,0 +1,100 @@
+"""The leader's flow control for one follower (RF7)."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from flyq.raft.core.library import Library
+from flyq.raft.core.peers import Peers
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.core.snapshot_sender import SnapshotSender
+from flyq.raft.journal_format import Entry
+from flyq.raft.messages import AppendReply
+
+
+class Progress:
+    """Probes with one append at a time until the logs match, then streams within a window. Sends a snapshot if the
+    next entry has been compacted. The match and next indexes are the library's."""
+
+    def __init__(self, peer: int, state: PersistentState, peers: Peers, library: Library) -> None:
+        self._peer, self._state, self._peers, self._library = peer, state, peers, library
+        self.rejoin = False
+        self.sender: SnapshotSender | None = None
+        self._streaming = self._probe_sent = False
+        self._sent_commit = 0
+        self._in_flight: deque[tuple[int, int]] = deque()  # the last index and size of each append
+        self._in_flight_bytes = 0
+
+    @property
+    def match(self) -> int:
+        """The last index known to be durable on the follower."""
+        return self._library.match[self._peer]
+
+    def send(self, now: int, heartbeat: bool) -> None:
+        """Send what the follower may get now; at a heartbeat, at least one message."""
+        state, peer, next_index = self._state, self._peer, self._library.next
+        first = next_index[peer]
+        if self.sender is None and first <= state.log.base_index:
+            self.sender = SnapshotSender(state)
+        if self.sender is not None:
+            if chunk := self.sender.next_chunk(now, heartbeat):
+                self._peers.send(peer, chunk)
+        elif self._streaming:
+            while next_index[peer] <= state.log.last_index and self._in_flight_bytes < state.config.window_bytes:
+                entries, size = self._batch()
+                self._send_append(entries, now)
+                self._in_flight.append((entries[-1].index, size))
+                self._in_flight_bytes += size
+            if next_index[peer] == first and (heartbeat or self._sent_commit < state.commit):
+                self._send_append((), now)
+        elif heartbeat or not self._probe_sent:
+            self._send_append(() if self._probe_sent else self._batch()[0], now)
+            self._probe_sent, next_index[peer] = True, first
+
+    def _batch(self) -> tuple[tuple[Entry, ...], int]:
+        config = self._state.config
+        return self._state.log.batch(self._library.next[self._peer], config.batch_bytes, config.batch_entries)
+
+    def _send_append(self, entries: tuple[Entry, ...], now: int) -> None:
+        request = self._library.build_append(self._peer, entries, now)
+        self._sent_commit = request.commit
+        self._peers.send(self._peer, request)
+
+    def on_reply(self, response: AppendReply) -> None:
+        """Update the match index and the window. A rejoining follower's entries do not count (RF18)."""
+        self.rejoin = response.rejoin
+        if response.rejoin:
+            self._library.reset_match(self._peer)
+        elif response.matched > self.match:
+            self._library.acknowledge(self._peer, response)
+        if response.ok:
+            self._accept(min(max(response.received, response.matched), self._state.log.last_index))
+        elif self.sender is None and response.prev_index > self.match:
+            self._probe(min(self._library.next[self._peer], response.prev_index, response.hint + 1))
+
+    def _accept(self, received: int) -> None:
+        if self.sender is not None and received < self.sender.snapshot.index:
+            return
+        if self.sender is not None or not self._streaming or received >= self._library.next[self._peer]:
+            self._probe(received + 1)
+            self._streaming = True
+        while self._in_flight and self._in_flight[0][0] <= received:
+            self._in_flight_bytes -= self._in_flight.popleft()[1]
+
+    def on_connection_changed(self, *, restarted: bool) -> None:
+        """Messages in flight are lost. A restarted follower may also have lost its disk."""
+        if restarted:
+            self._library.reset_match(self._peer)
+            self.rejoin = False
+            self._probe(self._state.log.last_index + 1)
+        elif self.sender is None:
+            self._probe(self.match + 1)
+        else:
+            self.sender.resume()
+
+    def _probe(self, next_index: int) -> None:
+        self._library.next[self._peer] = max(next_index, self.match + 1)
+        self._streaming = self._probe_sent = False
+        self.sender = None
+        self._in_flight.clear()
+        self._in_flight_bytes = 0

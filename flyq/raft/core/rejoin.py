@@ -1,0 +1,93 @@
+"""Becoming a full member again after losing the disk (RF18) or starting from an older copy of it (RF19)."""
+
+from __future__ import annotations
+
+from flyq.raft.core.elections import Election
+from flyq.raft.core.peers import Peers
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.machine_types import MS
+from flyq.raft.messages import TermQuery, TermReply
+
+ALONE_MS = 30_000
+"""How long a rejoin waits for all peers even though the operator has accepted data loss."""
+UNSEEN_TERMS = 1_000
+"""Terms skipped by a forced rejoin: the node may have voted in terms that only the missing peers saw."""
+
+
+class Rejoin:
+    """One rejoin. The node does not vote and its acknowledgements do not count until:
+
+    1. every peer has reported its term, and those that are full members are a majority of the voters;
+    2. the highest of these terms is durable with a vote for itself, since it may already have voted in that term;
+    3. after that, a leader has reported its last index;
+    4. the durable log matches the leader's up to that index;
+    5. the membership marker, written then, is durable.
+    """
+
+    def __init__(
+        self, state: PersistentState, peers: Peers, election: Election, nonce: int, now: int, *, loss_accepted: bool
+    ) -> None:
+        self._state, self._peers, self._election, self._nonce = state, peers, election, nonce
+        self._force_at = now + ALONE_MS * MS if loss_accepted else None
+        self._query_at = now
+        self._responses: dict[int, TermReply] = {}
+        self._vote_seq: int | None = None
+        self._target: tuple[int, int] | None = None  # the leader's term and last index
+        self.marker_seq: int | None = None
+        """The write that completes the rejoin."""
+
+    def deadline(self) -> int | None:
+        """When `tick` is next due."""
+        return self._query_at if self._vote_seq is None else None
+
+    def tick(self, now: int) -> None:
+        """Query the peers that have not responded as full members."""
+        if self._force_at is not None and now >= self._force_at and self.marker_seq is None:
+            self._force(now)
+        if self._vote_seq is None and now >= self._query_at:
+            self._query_at = now + self._state.config.rejoin_ask_ms * MS
+            for peer in self._peers.by_id:
+                if peer not in self._responses or self._responses[peer].rejoin:
+                    self._peers.send(peer, TermQuery(self._state.term, self._nonce))
+
+    def on_term_reply(self, peer: int, response: TermReply, now: int) -> None:
+        """Steps 1 and 2."""
+        if self._vote_seq is None and response.nonce == self._nonce:
+            self._responses[peer] = response
+            members = sum(not each.rejoin for each in self._responses.values())
+            if len(self._responses) == len(self._peers.by_id) and members >= self._peers.majority:
+                self._store_vote(now)
+
+    def on_peer_restarted(self, peer: int) -> None:
+        """Discard its response: it may have lost its disk too."""
+        self._responses.pop(peer, None)
+
+    def _store_vote(self, now: int, skip_terms: int = 0) -> None:
+        highest = max(response.term for response in self._responses.values()) + skip_terms
+        self._election.set_term(max(self._state.term, highest), self._state.config.node_id, now)
+        self._vote_seq = self._state.vote_seq
+
+    def on_leader_message(self, last_index: int) -> None:
+        """Step 3. The leader of a later term replaces the target."""
+        stored = self._vote_seq is not None and self._vote_seq <= self._state.done_seq
+        if stored and (self._target is None or self._target[0] != self._state.term):
+            self._target = self._state.term, last_index
+
+    def on_match(self, match: int) -> None:
+        """Step 4."""
+        if self._target is not None and self.marker_seq is None:
+            term, index = self._target
+            if term == self._state.term and match >= index:
+                self.marker_seq = self._state.set_marker(True)
+
+    def _force(self, now: int) -> None:
+        """Continue without the missing peers, given a majority that includes a full member. If there is no leader,
+        this node's vote is needed to elect one, so it becomes a full member at once."""
+        present = [self._responses[peer] for peer in self._peers.connected() if peer in self._responses]
+        if len(present) + 1 < self._peers.majority or all(response.rejoin for response in present):
+            return
+        if not self._election.heard_leader(now):
+            self._store_vote(now, UNSEEN_TERMS)
+            self.marker_seq = self._state.set_marker(True)
+        elif self._vote_seq is None:
+            self._store_vote(now)

@@ -1,0 +1,47 @@
+"""Sending a snapshot to one follower, a chunk at a time (RF9)."""
+
+from __future__ import annotations
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.machine_types import MS
+from flyq.raft.messages import SnapshotChunk, SnapshotReply
+
+RESEND_HEARTBEATS = 5
+
+
+class SnapshotSender:
+    """Sends the snapshot that was newest when it began. The first chunk is empty and asks for the follower's offset,
+    so a transfer resumes after a lost connection or a change of leader."""
+
+    def __init__(self, state: PersistentState) -> None:
+        assert state.snapshot is not None and state.snapshot.index >= state.log.base_index
+        self._state, self.snapshot = state, state.snapshot
+        self._crc = int(crc32c(self.snapshot.body))
+        self._offset: int | None = None
+        self._resend_at: int | None = None  # None: no chunk is in flight
+
+    def next_chunk(self, now: int, heartbeat: bool) -> SnapshotChunk | None:
+        """The chunk to send now, if any. While one is in flight, heartbeats are empty chunks."""
+        state, snapshot, offset, data = self._state, self.snapshot, self._offset or 0, b""
+        if self._resend_at is None or (heartbeat and now >= self._resend_at):
+            self._resend_at = now + RESEND_HEARTBEATS * state.config.heartbeat_ms * MS
+            if self._offset is not None:
+                data = snapshot.body[offset : offset + state.config.chunk_bytes]
+        elif not heartbeat:
+            return None
+        size, last = len(snapshot.body), state.log.last_index
+        return SnapshotChunk(state.term, snapshot.index, snapshot.term, size, self._crc, offset, last, now, data)
+
+    def on_reply(self, response: SnapshotReply) -> None:
+        """Continue from the follower's offset."""
+        if (response.index, response.crc) == (self.snapshot.index, self._crc):
+            size = len(self.snapshot.body)
+            if response.offset != self._offset and response.offset < size:
+                self.resume()
+            self._offset = min(response.offset, size)
+
+    def resume(self) -> None:
+        """Stop waiting for the chunk in flight."""
+        self._resend_at = None

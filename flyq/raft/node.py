@@ -1,0 +1,376 @@
+"""One node of a cluster: the Raft machine embedded in PySyncObj, its writer thread, transport and state machine."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+import secrets
+
+import msgspec
+
+from flyq.host.clock import Clock, SystemClock
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown
+from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES
+from flyq.net.peer.transport import LIFE_SIZE, Hello, Transport
+from flyq.raft.applier import Applier, broken_promise
+from flyq.raft.core.raft_log import ENTRY_COST
+from flyq.raft.disk_watch import DiskWatch
+from flyq.raft.driver import Driver
+from flyq.raft.interfaces import Applied, AppliedCallback, FailureCallback, RestoredCallback, StateMachine
+from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP
+from flyq.raft.machine_types import (
+    Boot,
+    IncarnationSeen,
+    RaftConfig,
+    Role,
+    Status,
+    StepDone,
+    TransferRequest,
+)
+from flyq.raft.pysyncobj_guard import check_library, defer_encryption
+from flyq.raft.store.journal import RandomBytes
+from flyq.raft.store.member_store import MemberStore
+from flyq.raft.store.store import RaftStore
+from flyq.raft.tickets import TicketTable, not_leader
+from flyq.raft.writer import ClusterWriter
+
+_log = logging.getLogger("flyq.raft")
+
+
+class ClusterNode:
+    """See `seam.Consensus`.
+
+    `folder` is `<data>/raft`. Without a marker in it the node rejoins (RF18); `MemberStore.initialise` makes
+    the first ones.
+    `incarnation` is the broker's, higher than in every earlier life: peers that know the same or a higher one demand a
+    rejoin (RF19). A proposal without an answer after `proposal_seconds` ends as
+    `OutcomeUnknown`. `on_failure` is called once when the node cannot go on; it is then of no more use, and `stop`
+    still ends it.
+    """
+
+    _writer_class = ClusterWriter
+    _store: RaftStore  # set by `_load`
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        folder: str,
+        machine: StateMachine,
+        transport: Transport,
+        *,
+        cluster_id: str,
+        config: RaftConfig,
+        on_failure: FailureCallback,
+        incarnation: int = 0,
+        clock: Clock | None = None,
+        rng: random.Random | None = None,
+        random_bytes: RandomBytes = secrets.token_bytes,
+        snapshot_bytes: int = JOURNAL_SNAPSHOT_BYTES,
+        proposal_seconds: float = 30.0,
+    ) -> None:
+        self.node_id = config.node_id
+        self._fs, self._folder = fs, folder
+        self._config = config.validate()
+        self._hello = Hello(cluster_id, config.node_id, incarnation, random_bytes(LIFE_SIZE))
+        self._transport = transport
+        self._report = on_failure
+        self._clock = clock or SystemClock()
+        self._random = (rng or random.Random()).random
+        self._random_bytes = random_bytes
+        self._tickets = TicketTable(config.max_pending_bytes)
+        self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail)
+        self._applier.on_progress = self._progressed
+        self._proposal_us = int(proposal_seconds * 1_000_000)
+        self._snapshot_bytes = self._snapshot_due = snapshot_bytes
+        self._driver: Driver | None = None
+        self._writer: ClusterWriter | None = None
+        self._failure: FlyqError | None = None
+        self._started = self._open = False
+        self._stopped: asyncio.Future[None] | None = None
+        self._closing: asyncio.Task[None] | None = None
+        self.disk = DiskWatch(fs, folder, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
+
+    # -- life -----------------------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """See `Consensus.start`; returns before a leader is known. Also raises `ForeignFolder`, `ConfigError`,
+        `UnsupportedLibrary`, and the failure when the state machine raises."""
+        check_library()
+        defer_encryption()
+        self._writer = self._writer_class(
+            lambda step: self._store.execute(step), self._step_done, self._fail, self._disk_full, self._clock
+        )
+        try:
+            boot = await self._load(self._writer)
+            self._restore(boot)
+            driver = self._start_engine(boot)
+            self._applier.commit(driver.engine.machine, driver.engine.machine.commit)
+            await self._applier.drained()
+            if self._failure is None:
+                await self._join(driver)
+            if self._failure is not None:
+                raise self._failure
+        except BaseException as error:
+            writer, self._writer = self._writer, None
+            if self._driver is not None:
+                self._driver.stop()
+            await self._transport.stop()
+            await writer.close()
+            raise self._failure or error from None
+        self._started = self._open = True
+
+    async def stop(self) -> None:
+        """See `Consensus.stop`. A leader hands over first."""
+        if self._writer is None:
+            return
+        if self._stopped is not None:
+            await asyncio.shield(self._stopped)
+            return
+        self._stopped = asyncio.get_running_loop().create_future()
+        self._open = False
+        try:
+            if self._failure is None:
+                await self._hand_over()
+            await self._close_transport()
+            self._writer.give_up_room()
+            if self._failure is None:
+                await self._writer.call(self._store.close)
+        except FlyqError as error:
+            self._fail(error)
+        finally:
+            if self._driver is not None:
+                self._driver.stop()
+            self._applier.stop()
+            await self._writer.close()
+            self._give_up(OutcomeUnknown("the broker stopped before the command was confirmed; read the state again"))
+            self._stopped.set_result(None)
+
+    async def _load(self, writer: ClusterWriter) -> Boot:
+        self._store = store = MemberStore(
+            self._fs,
+            self._folder,
+            self._hello.cluster_id,
+            self.node_id,
+            random_bytes=self._random_bytes,
+            has_peers=len(self._config.voters) > 1,
+        )
+        boot = await writer.call(store.load_member)
+        if boot.loss_accepted:
+            _log.warning(
+                "an operator accepts that node %d becomes a full member without the brokers that do not answer: "
+                "changes of the metadata that were acknowledged may be lost",
+                self.node_id,
+                extra={"fields": {"event": "raft_loss_accepted"}},
+            )
+        self.disk.judge(await writer.call(self.disk.measure_sync))
+        return boot
+
+    def _restore(self, boot: Boot) -> None:
+        if boot.snapshot is not None:
+            try:
+                self._applier.restore(boot.snapshot)
+            except FlyqError:
+                raise
+            except Exception as error:
+                raise broken_promise(boot.snapshot.index, error) from error
+
+    def _start_engine(self, boot: Boot) -> Driver:
+        from flyq.raft.core.engine import Engine  # `check_library` comes first
+
+        assert self._writer is not None
+        engine = Engine(self._config, boot, self._clock, self._random)
+        parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
+        self._driver = Driver(engine, *parts)
+        # earlier runs may all have been too short for a snapshot
+        self._driver.appended_bytes = self._store.journal.size
+        return self._driver
+
+    async def _join(self, driver: Driver) -> None:
+        await self._transport.start(driver)
+
+    async def _hand_over(self) -> None:
+        """Finish pending proposals and transfer leadership, within two election timeouts."""
+        driver = self._driver
+        assert driver is not None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._config.election_min_ms / 1000):
+                await self._tickets.emptied()
+        if self._leads() and len(self._config.voters) > 1:
+            driver.handle(TransferRequest())
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._config.election_max_ms / 1000):
+                    await driver.until(driver.engine.machine.transfer_finished)
+
+    def _step_done(self, done: StepDone, seconds: float | None) -> None:
+        if self._driver is not None and self._failure is None:
+            if seconds is not None:
+                self.disk.judge(seconds)
+            self._driver.step_done(done, hint=seconds is None)
+
+    def _disk_full(self) -> None:
+        if self._driver is not None:
+            self._driver.disk_full()
+
+    async def _close_transport(self) -> None:
+        if self._closing is None:
+            self._closing = asyncio.get_running_loop().create_task(self._transport.stop())
+        await asyncio.shield(self._closing)
+
+    # -- status ---------------------------------------------------------------------------------------------
+
+    def leader(self) -> int | None:
+        """See `Consensus.leader`."""
+        if not self._alive():
+            return None
+        leader = self._live().engine.machine.leader
+        return leader if leader != self.node_id or self.is_leader() else None
+
+    def is_leader(self) -> bool:
+        """See `Consensus.is_leader`: judged by the lease, now (RF10)."""
+        if not self._alive() or not self._open:
+            return False
+        engine = self._live().engine
+        return engine.machine.has_lease(engine.now())
+
+    def applied_index(self) -> int:
+        """See `Consensus.applied_index`."""
+        return self._applier.last_command
+
+    def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None = None) -> None:
+        """See `Consensus.subscribe`."""
+        self._applier.subscribe(applied, restored)
+
+    def status(self) -> Status:
+        """What the machine says of itself. Raises `NotReady` before `start`."""
+        driver = self._live()
+        return driver.engine.machine.status(driver.engine.now())
+
+    @property
+    def driver(self) -> Driver:
+        """Counters of the running node. Raises `NotReady` before `start`."""
+        return self._live()
+
+    async def led(self) -> int | None:
+        """Waits until a leader is known; None when the node stops before."""
+        await self._live().until(lambda: self.leader() is not None)
+        return self.leader()
+
+    def set_incarnation(self, incarnation: int) -> None:
+        """The broker had to take a higher one (B1): links made from now on show it."""
+        self._hello = msgspec.structs.replace(self._hello, incarnation=incarnation)
+        if self._driver is not None:
+            self._driver.hello = self._hello
+
+    def note_incarnation(self, peer: int, incarnation: int) -> None:
+        """The metadata names this incarnation of a peer (RF19)."""
+        self._live().handle(IncarnationSeen(peer, incarnation))
+
+    def _alive(self) -> bool:
+        return self._driver is not None and self._failure is None and (self._stopped is None or self._open)
+
+    def _live(self) -> Driver:
+        if self._driver is None:
+            raise NotReady("the broker is still loading its metadata; retry shortly")
+        return self._driver
+
+    def _leads(self) -> bool:
+        return self._failure is None and self._live().engine.machine.role is Role.LEADER
+
+    # -- proposals ------------------------------------------------------------------------------------------
+
+    async def propose(self, command: bytes) -> Applied:
+        """See `Consensus.propose`."""
+        self._check_open()
+        if len(command) > MAX_COMMAND_BYTES:
+            raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(command)}")
+        return await self._submit(KIND_COMMAND, command)
+
+    async def barrier(self) -> int:
+        """See `Consensus.barrier`; a no-op through the log (RF14)."""
+        self._check_open()
+        await self._submit(KIND_NOOP, b"")
+        return self._applier.last_command
+
+    def _admit(self, size: int) -> Driver:
+        """The driver that takes an entry of `size` bytes. Raises `NotLeader` or `StorageFull`."""
+        driver = self._live()
+        if not self._leads():
+            raise not_leader(driver.engine.machine.leader)
+        self.disk.take_room(size, driver.unwritten_bytes)
+        return driver
+
+    async def _submit(self, kind: int, command: bytes) -> Applied:
+        driver = self._admit(len(command) + ENTRY_COST)
+        ticket, answer = self._tickets.take(command)
+        engine = driver.engine
+        engine.propose(ticket, kind, command, engine.now() + self._proposal_us)
+        driver.wake()
+        return await answer
+
+    def _check_open(self) -> Driver:
+        if self._failure is not None:
+            raise type(self._failure)(self._failure.message, dict(self._failure.details))
+        if self._stopped is not None:
+            raise BrokerShuttingDown("the broker is stopping; nothing was done")
+        if self._driver is None or not self._open:
+            raise NotReady("the broker is still loading its metadata; retry shortly")
+        return self._driver
+
+    # -- snapshots ------------------------------------------------------------------------------------------
+
+    async def take_snapshot(self) -> None:
+        """See `Consensus.take_snapshot`."""
+        driver = self._check_open()
+        saved = driver.save_snapshot(self._capture(driver))
+        if saved is not None:
+            await asyncio.shield(saved)
+
+    def _capture(self, driver: Driver) -> bytes:
+        body = self._applier.capture()
+        self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
+        return body
+
+    def _progressed(self, index: int) -> None:
+        """Some entries were applied: is a snapshot due? The state is captured here, the writer does the rest."""
+        driver = self._driver
+        if driver is None or not self._open or driver.saving or driver.appended_bytes < self._snapshot_due:
+            return
+        try:
+            body = self._capture(driver)
+        except FlyqError:  # no room: try again when it has grown as much; whatever else it is was told
+            self._snapshot_due = driver.appended_bytes + self._snapshot_bytes
+        else:
+            self._snapshot_due = self._snapshot_bytes
+            driver.save_snapshot(body)
+
+    # -- failure --------------------------------------------------------------------------------------------
+
+    def _fail(self, error: FlyqError) -> None:
+        """RF2: the end of this node, told once. Its links are cut, so that nobody takes it for alive."""
+        if self._failure is not None:
+            return
+        self._failure = error
+        self._applier.stop()
+        if self._driver is not None:
+            self._driver.stop()
+        self._give_up(OutcomeUnknown(f"{error.message}; it is not known whether the command took effect"))
+        if not self._started:
+            return  # `start` raises it
+        _log.critical("consensus cannot go on: %s", error.message)
+        if self._closing is None:
+            self._closing = asyncio.get_running_loop().create_task(self._transport.stop())
+        try:
+            self._report(error)
+        except Exception as raised:
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": "the failure callback of consensus raised", "exception": raised}
+            )
+
+    def _give_up(self, error: OutcomeUnknown) -> None:
+        """Answer everything that waits: each exactly once, none silently (RF13)."""
+        self._tickets.give_up(error)
+        if self._driver is not None:
+            self._driver.give_up(self._failure or error)

@@ -1,0 +1,1 @@
+"""Durable Raft state: journal, term and snapshots."""

@@ -1,0 +1,157 @@
+"""The folder of a cluster's node: the machine's steps, one to one, on the files (RF2 to RF5, RF18).
+
+    <data>/raft/marker  term  snapshot  journal  hints
+
+As `store`, with a term file, a journal that can lose its end, and a marker that can be missing: then the node has to
+rejoin, whatever else is there. Every call blocks and belongs to the writer thread. After any error but `StorageFull`
+the store must not be used again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Iterator
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState, InvalidRequest
+from flyq.raft.journal_format import RESTORE
+from flyq.raft.machine_types import (
+    AppendGroup,
+    Boot,
+    InstallSnapshot,
+    NoteCommit,
+    SaveSnapshot,
+    SetMarker,
+    Step,
+    StoreTerm,
+    Truncate,
+)
+from flyq.raft.store.journal import RandomBytes, check_room, replace
+from flyq.raft.store.marker import encode_marker
+from flyq.raft.store.store import RaftStore
+from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term, encode_term
+
+ACCEPT_LOSS_FILE = "rejoin.accept-loss"
+"""An operator makes it (docs/runbook.md, no-controller). It counts for one start."""
+
+
+class MemberStore(RaftStore):
+    """See the module. `initialise` once in the life of a cluster; else `load_member`, `execute` ..., `close`."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        folder: str,
+        cluster_id: str,
+        node_id: int,
+        *,
+        random_bytes: RandomBytes = secrets.token_bytes,
+        has_peers: bool = True,
+    ) -> None:
+        super().__init__(fs, folder, cluster_id, node_id, random_bytes=random_bytes)
+        self._term_path = f"{folder}/term"
+        self._whole_files.append(self._term_path)
+        self._has_peers = has_peers
+        self._rejoin_advice = (
+            f"if all other brokers of the cluster are running with their metadata intact, move {folder} away (keep "
+            "it) and start this broker again: it then copies the metadata from them. Do this on one broker at a "
+            "time, and do not restore one member's directory from a backup"
+        )
+
+    # -- start ------------------------------------------------------------------------------------------------
+
+    def initialise(self) -> None:
+        """`cluster init`: make the folder of a node of a new cluster, marker last. Raises `InvalidRequest` when there
+        is one already."""
+        with self._translated():
+            if self._fs.exists(self._marker_path):
+                raise InvalidRequest(f"{self._folder} belongs to a cluster already; nothing was changed")
+            if self._has_state():
+                raise InvalidRequest(f"{self._folder} holds a node's state already; nothing was changed")
+            self._make_missing()
+            replace(self._fs, self._marker_path, encode_marker(self._identity))
+            self._fs.sync_dir(self._folder.rpartition("/")[0])
+
+    def load_member(self) -> Boot:
+        """Read, check and make durable what is there (RF3, RF3a). Without the marker: a node that must rejoin, with
+        what it has. Raises `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull`, `StorageFailed`; each
+        says which file and what to do."""
+        with self._advised(), self._translated():
+            full = self._fs.exists(self._marker_path)
+            loss_accepted = self._take_acceptance()
+            if full:
+                self._check_marker()
+                self._require(self._journal_path)
+                self._require(self._term_path)
+            else:
+                self._make_missing()
+            state = self._load_term()
+            hint = self._hints.load() if full else 0  # a rejoining node need not have what was committed
+            snapshot, entries = self._load(hint)
+            self._hints.replace(hint)
+            return Boot(state.term, state.vote, snapshot, entries, hint, full, loss_accepted and not full)
+
+    def _take_acceptance(self) -> bool:
+        """The file goes before it has any effect: what was accepted once must not hold for another accident."""
+        path = f"{self._folder}/{ACCEPT_LOSS_FILE}"
+        if not self._fs.exists(path):
+            return False
+        self._fs.unlink(path)
+        self._fs.sync_dir(self._folder)
+        return True
+
+    def _make_missing(self) -> None:
+        if not self._fs.exists(self._journal_path):
+            self._create_journal()
+        if not self._fs.exists(self._term_path):
+            self._write_term(TermVote())
+
+    def _load_term(self) -> TermVote:
+        data = self._fs.read_bytes(self._term_path, limit=MAX_TERM_FILE_BYTES)
+        return decode_term(data, self._term_path, *self._identity)
+
+    # -- steps ------------------------------------------------------------------------------------------------
+
+    def execute(self, step: Step) -> None:
+        """Do one step of the machine; it is durable when this returns (`NoteCommit` is not). Raises `StorageFull`
+        (the node's state is as it was; only this step may come next, or a snapshot is given up) or `StorageFailed`
+        (RF2)."""
+        with self._advised(), self._translated():
+            match step:
+                case AppendGroup():
+                    self._append(step.entries)
+                case Truncate():
+                    self.journal.truncate_from(step.index)
+                case StoreTerm():
+                    self._write_term(TermVote(step.term, step.vote))
+                case InstallSnapshot() | SaveSnapshot():
+                    self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
+                case SetMarker():
+                    self._set_marker(step.full)
+                case NoteCommit():
+                    self._hints.note(min(step.commit, self.journal.end_index))
+
+    def _write_term(self, state: TermVote) -> None:
+        data = encode_term(*self._identity, state)
+        check_room(self._fs, self._term_path, len(data))
+        replace(self._fs, self._term_path, data)
+
+    def _set_marker(self, full: bool) -> None:
+        if full:
+            data = encode_marker(self._identity)
+            check_room(self._fs, self._marker_path, len(data))
+            replace(self._fs, self._marker_path, data)
+        else:
+            self._fs.unlink(self._marker_path)
+            self._fs.sync_dir(self._folder)
+
+    @contextlib.contextmanager
+    def _advised(self) -> Iterator[None]:
+        """A member of a cluster is repaired from its peers, if it has any, and not from a backup."""
+        try:
+            yield
+        except CorruptState as error:
+            if not self._has_peers:
+                raise
+            raise CorruptState(error.message.replace(RESTORE, self._rejoin_advice)) from error

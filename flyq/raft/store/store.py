@@ -1,0 +1,288 @@
+"""The files in `<data>/raft` that every node has: marker, snapshot, journal and hints (RF2 to RF5).
+
+Every call blocks and belongs to the writer thread. After any error but `StorageFull` a store must not be used again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import secrets
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from functools import partial
+
+from flyq.host.filesystem import NO_ROOM, FileSystem
+from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed
+from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
+from flyq.raft.hints import Hints
+from flyq.raft.journal_format import RESTORE, SALT_SIZE, Entry, JournalHeader, scan
+from flyq.raft.machine_types import AppendGroup, Boot, SaveSnapshot, SnapshotData, Step
+from flyq.raft.store.journal import Journal, RandomBytes, check_room, replace
+from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
+from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
+
+STANDALONE_TERM = 1
+"""The term of every entry that a standalone broker writes."""
+STANDALONE_FILE = "standalone"
+
+
+def mark_standalone(fs: FileSystem, data_dir: str) -> None:
+    """Create the empty file by which `check_mode` recognises the directory even if `raft/` is moved or replaced.
+    On a full disk this is left to a later start. Raises `OSError`."""
+    path = f"{data_dir}/{STANDALONE_FILE}"
+    try:
+        if not fs.exists(path):
+            fs.open_append(path).close()
+            fs.sync_dir(data_dir)
+    except OSError as error:
+        if error.errno not in NO_ROOM:
+            raise
+
+
+def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
+    """Refuse a standalone broker's data directory in a cluster, and the reverse. Writes nothing.
+
+    Raises:
+        ConfigError: The directory was written in the other mode.
+        OSError: It cannot be read.
+    """
+    folder = f"{data_dir}/raft"
+    member = fs.exists(f"{folder}/term")
+    if standalone and member:
+        raise ConfigError(
+            f"{data_dir} belongs to a member of a cluster and cannot be started standalone; nothing was changed. "
+            "Start it with the cluster's configuration, which sets cluster.brokers"
+        )
+    if standalone:
+        return
+    if fs.exists(f"{data_dir}/{STANDALONE_FILE}") or (not member and _written_standalone(fs, folder)):
+        raise ConfigError(
+            f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
+            "without cluster.brokers, and give the cluster member a data directory of its own; see "
+            "docs/metadata.md#standalone-brokers"
+        )
+
+
+def _written_standalone(fs: FileSystem, folder: str) -> bool:
+    """For a directory without a term file. Only a later term proves that a cluster member lost that file."""
+    try:
+        term = _last_term(fs, f"{folder}/journal")
+    except CorruptState:
+        return True
+    return term == STANDALONE_TERM if term else fs.exists(f"{folder}/marker") or fs.exists(f"{folder}/snapshot")
+
+
+def _last_term(fs: FileSystem, path: str) -> int:
+    """The term at the end of a journal; 0 if it is missing or was never appended to."""
+    if not fs.exists(path):
+        return 0
+    found = scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path)
+    return found.entries[-1].term if found.entries else found.header.base_term
+
+
+class RaftStore(ABC):
+    """What `StandaloneStore` and `MemberStore` share."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        folder: str,
+        cluster_id: str,
+        node_id: int,
+        *,
+        random_bytes: RandomBytes = secrets.token_bytes,
+    ) -> None:
+        if not 0 < len(cluster_id.encode()) <= MAX_CLUSTER_ID:
+            raise ValueError(f"a cluster id has 1 to {MAX_CLUSTER_ID} bytes, not {cluster_id!r}")
+        self._fs = fs
+        self._folder = folder
+        self._identity = Marker(cluster_id, node_id)
+        self._random_bytes = random_bytes
+        self._marker_path = f"{folder}/marker"
+        self._snapshot_path = f"{folder}/snapshot"
+        self._journal_path = f"{folder}/journal"
+        self._whole_files = [self._marker_path, self._snapshot_path]
+        self._hints = Hints(fs, f"{folder}/hints", cluster_id)
+        self._journal: Journal | None = None
+        self._snapshot_index = 0
+
+    @property
+    def journal(self) -> Journal:
+        """The open journal."""
+        if self._journal is None:
+            raise RuntimeError("the store is not loaded")
+        return self._journal
+
+    @abstractmethod
+    def execute(self, step: Step) -> None:
+        """Carry out one step of the machine. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
+
+    def save_snapshot(self, index: int, term: int, body: bytes) -> None:
+        """Make a snapshot durable, then cut the journal behind it (RF5). An older one than the last changes nothing.
+        Raises `StorageFull` (nothing written, or all but the cut: the same call again does what is left) or
+        `StorageFailed`."""
+        if index < self._snapshot_index:
+            return
+        with self._translated():
+            if index > self._snapshot_index:
+                data = encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body))
+                check_room(self._fs, self._snapshot_path, len(data) + self.journal.size)
+                replace(self._fs, self._snapshot_path, data)
+                self._snapshot_index = index
+            if index > self.journal.header.base_index:
+                self._journal = self.journal.rewritten(index, term, self._random_bytes(SALT_SIZE))
+
+    def close(self) -> None:
+        """Seal the journal and close the files. Raises `StorageFailed`."""
+        with self._translated():
+            if self._journal is not None:
+                self._journal.seal()
+                self._journal.close()
+            self._hints.close()
+
+    def _has_state(self) -> bool:
+        """An empty journal does not count: a crash during creation leaves one."""
+        return self._fs.exists(self._snapshot_path) or _last_term(self._fs, self._journal_path) > 0
+
+    def _require(self, path: str) -> None:
+        if not self._fs.exists(path):
+            raise CorruptState(f"{path} is missing although this node has one; {RESTORE}")
+
+    def _create_journal(self) -> None:
+        self._fs.make_dirs(self._folder)
+        header = JournalHeader(self._identity.cluster_id, 0, 0, self._random_bytes(SALT_SIZE))
+        Journal.create(self._fs, self._journal_path, header).close()
+
+    def _append(self, entries: tuple[Entry, ...]) -> None:
+        if entries[0].index != self.journal.end_index + 1:
+            raise ValueError(f"entry {entries[0].index} does not follow {self.journal.end_index}")
+        self.journal.append_group(entries)
+
+    def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
+        """The snapshot and the entries after it, validated and durable. They must reach the commit index `hint`."""
+        snapshot = self._load_snapshot()
+        covered = snapshot.index if snapshot else 0
+        check = partial(self._check_journal, covered, hint)
+        journal, entries = Journal.open(self._fs, self._journal_path, check)
+        self._journal = journal
+        if snapshot is not None and journal.term_at(covered) != snapshot.term:
+            self._journal = journal.rewritten(covered, snapshot.term, self._random_bytes(SALT_SIZE))
+            entries = []
+        self._make_durable()
+        return snapshot, tuple(entry for entry in entries if entry.index > covered)
+
+    def _check_marker(self) -> None:
+        """Is it this node's folder?"""
+        marker = decode_marker(self._fs.read_bytes(self._marker_path, limit=MAX_MARKER_BYTES), self._marker_path)
+        if marker != self._identity:
+            raise ForeignFolder(
+                f"{self._folder} belongs to node {marker.node_id} of cluster {marker.cluster_id!r}, this is node "
+                f"{self._identity.node_id} of {self._identity.cluster_id!r}; start with the right data folder"
+            )
+
+    def _check_journal(self, covered: int, hint: int, header: JournalHeader, end: int) -> None:
+        """Does the journal fit the snapshot (which covers up to an index) and the newest hint (RF3)?"""
+        if header.cluster_id != self._identity.cluster_id:
+            raise ForeignFolder(
+                f"{self._journal_path} belongs to cluster {header.cluster_id!r}, this broker to "
+                f"{self._identity.cluster_id!r}"
+            )
+        if header.base_index > covered:
+            raise CorruptState(
+                f"{self._snapshot_path} {f'covers index {covered} only' if covered else 'is missing'}: "
+                f"the journal starts behind index {header.base_index}; {RESTORE}"
+            )
+        if max(end, covered) < hint:
+            raise CorruptState(
+                f"{self._journal_path} ends at index {end}, but index {hint} was committed: its end is lost or "
+                f"damaged; {RESTORE}"
+            )
+
+    def _load_snapshot(self) -> SnapshotData | None:
+        if not self._fs.exists(self._snapshot_path):
+            return None
+        snapshot = decode_snapshot(
+            self._fs.read_bytes(self._snapshot_path, limit=MAX_SNAPSHOT_BYTES), self._snapshot_path
+        )
+        if snapshot.cluster_id != self._identity.cluster_id:
+            raise ForeignFolder(
+                f"{self._snapshot_path} belongs to cluster {snapshot.cluster_id!r}, this broker to "
+                f"{self._identity.cluster_id!r}"
+            )
+        self._snapshot_index = snapshot.index
+        return SnapshotData(snapshot.index, snapshot.term, snapshot.body)
+
+    def _make_durable(self) -> None:
+        """RF3a: what was read counts only when it is on the disk; the journal saw to itself."""
+        for path in self._whole_files:
+            if self._fs.exists(path):
+                file = self._fs.open_append(path)
+                try:
+                    file.sync()
+                finally:
+                    file.close()
+        for name in self._fs.list_dir(self._folder):
+            if name.endswith(".tmp"):
+                self._fs.unlink(f"{self._folder}/{name}")
+        self._fs.sync_dir(self._folder)
+        self._fs.sync_dir(self._folder.rpartition("/")[0])  # a kill may have come before the folder's name was durable
+
+    @contextlib.contextmanager
+    def _translated(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            path = error.filename or self._folder
+            if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
+                raise ReadOnlyFolder(
+                    f"{path} cannot be written: {error.strerror}; check its owner and mount"
+                ) from error
+            if error.errno == errno.EFBIG:
+                raise CorruptState(f"{path} is larger than it can be: {error}; {RESTORE}") from error
+            raise StorageFailed(f"{path}: {error.strerror or error}; metadata cannot be made durable") from error
+
+
+class StandaloneStore(RaftStore):
+    """The files of a standalone broker. There is no term file, and every durable entry is committed."""
+
+    def load(self, *, create: bool) -> Boot:
+        """Read and validate the files, and make them durable (RF3, RF3a, RF5).
+
+        Args:
+            create: Whether an empty or half-created directory becomes a new node. Otherwise it is refused.
+
+        Raises:
+            FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
+        """
+        with self._translated():
+            if not self._fs.exists(self._marker_path) and not self._has_state():
+                if not create:
+                    raise CorruptState(
+                        f"{self._folder} is empty although this broker has run before. If it is a member of a "
+                        f"cluster, start it with the cluster's configuration; otherwise {RESTORE}"
+                    )
+                self._create_journal()
+                replace(self._fs, self._marker_path, encode_marker(self._identity))
+            self._require(self._marker_path)
+            self._require(self._journal_path)
+            self._check_marker()
+            hint = self._hints.load()
+            snapshot, entries = self._load(hint)
+            if self.journal.end_term > STANDALONE_TERM:
+                raise ForeignFolder(f"{self._folder} belongs to a member of a cluster and cannot be started standalone")
+            if hint != self.journal.end_index:
+                self._hints.replace(self.journal.end_index)
+            return Boot(snapshot=snapshot, entries=entries, commit=self.journal.end_index)
+
+    def execute(self, step: Step) -> None:
+        """See `RaftStore.execute`. Only appends and snapshots are stored."""
+        with self._translated():
+            match step:
+                case AppendGroup():
+                    self._append(step.entries)
+                    self._hints.note(self.journal.end_index)
+                case SaveSnapshot():
+                    self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
+                case _:
+                    raise ValueError(f"a standalone broker cannot store {step}")

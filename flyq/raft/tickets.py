@@ -1,0 +1,118 @@
+"""Who waits for what: proposals of this node on their way through Raft (RF13). Each is answered exactly once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotLeader, OutcomeUnknown
+from flyq.model.limits import PROPOSAL_OVERHEAD
+from flyq.raft.interfaces import Applied
+from flyq.raft.machine_types import Outcome, Result
+
+_REFUSALS: dict[Result, Callable[[Outcome], FlyqError]] = {
+    Result.NOT_LEADER: lambda outcome: not_leader(outcome.leader),
+    Result.TOO_LARGE: lambda outcome: InvalidRequest("the command is larger than a command may be"),
+    Result.BUSY: lambda outcome: BrokerBusy("too many commands wait to be agreed; try again"),
+    Result.UNKNOWN: lambda outcome: OutcomeUnknown(
+        "leadership was lost, or time ran out, before the command was confirmed; read the state again"
+    ),
+}
+
+
+def not_leader(leader: int | None) -> NotLeader:
+    """The refusal of a node that does not lead; details name who does, when that is known."""
+    if leader is None:
+        return NotLeader("no broker leads the cluster's metadata at the moment; nothing was done")
+    return NotLeader(f"broker {leader} leads the cluster's metadata; nothing was done", {"leader": leader})
+
+
+class TicketTable:
+    """Used on the loop only; bounded by bytes. A ticket whose caller went away stays until it is answered."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._bytes = 0
+        self._last = 0
+        self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> cost, answer
+        self._committed: dict[int, int] = {}  # index -> ticket
+        self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # last ticket waited for, waiter
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    @property
+    def taken(self) -> int:
+        """All that there ever were."""
+        return self._last
+
+    def take(self, command: bytes) -> tuple[int, asyncio.Future[Applied]]:
+        """A new ticket for `command`, and its answer. Raises `BrokerBusy` when too much waits already."""
+        cost = len(command) + PROPOSAL_OVERHEAD
+        if self._bytes + cost > self._max_bytes:
+            raise BrokerBusy(
+                f"{len(self._open)} commands wait to be agreed, {self._bytes} bytes of {self._max_bytes} that may; "
+                "try again"
+            )
+        self._last += 1
+        self._bytes += cost
+        answer: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
+        self._open[self._last] = (cost, answer)
+        return self._last, answer
+
+    def outcome(self, outcome: Outcome) -> None:
+        """The machine is done with a ticket; a committed one waits for its application."""
+        if outcome.result is Result.COMMITTED:
+            self._committed[outcome.index] = outcome.ticket
+        else:
+            self._refuse(outcome.ticket, _REFUSALS[outcome.result](outcome))
+
+    def applied(self, index: int, result: Any) -> None:
+        """The entry `index` was applied, with this result."""
+        ticket = self._committed.pop(index, None)
+        if ticket is None:
+            return
+        answer = self._close(ticket)
+        if answer is not None and not answer.done():
+            answer.set_result(Applied(index, result))
+
+    def restored(self, index: int) -> None:
+        """A snapshot took the place of the entries up to `index`: their results are not known here."""
+        for committed in [at for at in self._committed if at <= index]:
+            self._refuse(
+                self._committed.pop(committed),
+                OutcomeUnknown("the command took effect, its result was replaced by a snapshot; read the state again"),
+            )
+
+    def give_up(self, error: FlyqError) -> None:
+        """Nobody knows what becomes of any of them."""
+        self._committed.clear()
+        self.refuse_uncommitted(error)
+
+    def refuse_uncommitted(self, error: FlyqError) -> None:
+        """Fail every ticket that is not committed."""
+        for ticket in sorted(self._open.keys() - self._committed.values()):
+            self._refuse(ticket, type(error)(error.message, dict(error.details)))
+
+    async def emptied(self) -> None:
+        """Wait until every ticket taken before the call is closed."""
+        if self._open:
+            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiters.append((self._last, future))
+            await future
+
+    def _refuse(self, ticket: int, error: FlyqError) -> None:
+        answer = self._close(ticket)
+        if answer is not None and not answer.done():
+            answer.set_exception(error)
+
+    def _close(self, ticket: int) -> asyncio.Future[Applied] | None:
+        cost, answer = self._open.pop(ticket, (0, None))
+        self._bytes -= cost
+        while self._waiters and self._waiters[0][0] < next(iter(self._open), self._last + 1):
+            future = self._waiters.popleft()[1]
+            if not future.done():
+                future.set_result(None)
+        return answer

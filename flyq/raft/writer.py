@@ -1,0 +1,220 @@
+"""The one thread that does the blocking work of a node (RF1): the machine's steps, in order.
+
+Appends that wait together become one group and share an fdatasync, across hints of the commit index too, of which the
+newest is left (RF1b). A disk that is full is no failed write: the step waits for room, which the machine sees as a
+writer that stands still (RF1c); only the node's own snapshot is given up. Any other error is the end of the node:
+nothing more is written, nothing is retried (RF2). Completions reach the loop by `call_soon_threadsafe`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import queue
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from flyq.host.clock import Clock
+from flyq.model.errors import FlyqError, StorageFailed, StorageFull
+from flyq.model.limits import MAX_GROUP_BYTES
+from flyq.raft.interfaces import FailureCallback
+from flyq.raft.machine_types import AppendGroup, NoteCommit, SaveSnapshot, Step, StepDone
+
+_log = logging.getLogger("flyq.raft")
+T = TypeVar("T")
+
+ROOM_RETRY_SECONDS = 0.2
+ROOM_WARNING_SECONDS = 10.0
+
+
+class _Call(NamedTuple):
+    action: Callable[[], Any]
+    done: asyncio.Future[Any]
+
+
+class _Close(NamedTuple):
+    done: asyncio.Future[None]
+
+
+_Job: TypeAlias = Step | _Call | _Close
+
+
+class ClusterWriter:
+    """Made on the loop, whose callbacks it uses. `execute` does one step, in the thread; `on_done` hears on the loop
+    that a step, and all before it, are durable, and how many seconds the last took: None for a hint, which is not
+    synced. `on_full` hears there that the next step has begun to wait for room; the next `on_done` ends that."""
+
+    def __init__(
+        self,
+        execute: Callable[[Step], None],
+        on_done: Callable[[StepDone, float | None], None],
+        on_failure: FailureCallback,
+        on_full: Callable[[], None],
+        clock: Clock,
+    ) -> None:
+        self._execute = execute
+        self._on_done = on_done
+        self._on_failure = on_failure
+        self._on_full = on_full
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self._queue: queue.SimpleQueue[_Job] = queue.SimpleQueue()
+        self._no_waiting = threading.Event()
+        self._failure: FlyqError | None = None
+        self._thread = threading.Thread(target=self._run, name="flyq-raft-writer", daemon=True)
+        self._thread.start()
+
+    def put(self, steps: Sequence[Step]) -> None:
+        """Queue steps, in order."""
+        for step in steps:
+            self._queue.put(step)
+
+    async def call(self, action: Callable[[], T]) -> T:
+        """Run `action` in the thread, behind what was queued before; what it raises is raised here."""
+        future: asyncio.Future[T] = self._loop.create_future()
+        self._queue.put(_Call(action, future))
+        return await future
+
+    def give_up_room(self) -> None:
+        """From now on a step that finds the disk full is not waited for, nor is anything behind it written: a stop must
+        not hang on it."""
+        self._no_waiting.set()
+
+    def resume(self) -> None:
+        """After a step was given up on a full disk, write the steps that are queued from now on."""
+
+        def forget_refusal() -> None:
+            if isinstance(self._failure, StorageFull):
+                self._failure = None
+
+        self._queue.put(_Call(forget_refusal, self._loop.create_future()))
+
+    async def close(self) -> None:
+        """End the thread behind all that was queued; what waits for room on a full disk is given up."""
+        self.give_up_room()
+        future: asyncio.Future[None] = self._loop.create_future()
+        self._queue.put(_Close(future))
+        await future
+        self._thread.join()
+
+    # -- the thread -----------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        job: _Job | None = None
+        while True:
+            if job is None:
+                job = self._queue.get()
+            if isinstance(job, _Close):
+                break
+            if isinstance(job, _Call):
+                self._run_call(job)
+                job = None
+            elif isinstance(job, AppendGroup):
+                job = self._run_group(job)
+            else:
+                self._run_step(job, StepDone(job.seq, job.generation))
+                job = None
+        self._tell(_set_result, job.done, None)
+
+    def _run_group(self, first: AppendGroup) -> _Job | None:
+        """`first` and the appends that wait behind it, as one group. Returns the job behind them."""
+        entries = list(first.entries)
+        size = sum(len(entry.command) for entry in entries)
+        done = StepDone(first.seq, first.generation)
+        hint: NoteCommit | None = None
+        following: _Job | None = None
+        while size < MAX_GROUP_BYTES:
+            try:
+                following = self._queue.get_nowait()
+            except queue.Empty:
+                break
+            if isinstance(following, AppendGroup) and following.generation == first.generation:
+                entries += following.entries
+                size += sum(len(entry.command) for entry in following.entries)
+            elif isinstance(following, NoteCommit) and following.generation == first.generation:
+                hint = following
+            else:
+                break
+            done = StepDone(following.seq, following.generation)
+            following = None
+        group = AppendGroup(done.seq, done.generation, tuple(entries))
+        self._run_step(group, done)
+        if hint is not None and self._failure is None:
+            self._run_step(hint, None)
+        return following
+
+    def _run_step(self, step: Step, done: StepDone | None) -> None:
+        if self._failure is not None:
+            return
+        started = self._clock.monotonic()
+        try:
+            if not self._executed_with_room(step):
+                return
+        except StorageFull:
+            done = StepDone(step.seq, step.generation, refused=True)
+        except BaseException as error:
+            self._fail(error)
+            return
+        if done is not None:
+            spent = None if isinstance(step, NoteCommit) else self._clock.monotonic() - started
+            self._tell(self._on_done, done, spent)
+
+    def _executed_with_room(self, step: Step) -> bool:
+        """Do it, when the disk has room for it; False when the node stops before it has. Raises `StorageFull` for the
+        node's own snapshot: the node goes on without."""
+        warn_at, told = 0.0, False
+        while True:
+            try:
+                self._execute(step)
+            except StorageFull as refusal:
+                if isinstance(step, SaveSnapshot):
+                    raise
+                if not told:
+                    told = True
+                    self._tell(self._on_full)
+                now = self._clock.monotonic()
+                if now >= warn_at and not self._no_waiting.is_set():
+                    _log.warning("consensus waits for room on the disk: %s", refusal.message)
+                    warn_at = now + ROOM_WARNING_SECONDS
+                if self._no_waiting.wait(ROOM_RETRY_SECONDS):
+                    self._failure = refusal  # nothing behind it may be written
+                    return False
+            else:
+                return True
+
+    def _run_call(self, call: _Call) -> None:
+        try:
+            result = call.action()
+        except BaseException as error:
+            self._tell(_set_exception, call.done, _named(error))
+        else:
+            self._tell(_set_result, call.done, result)
+
+    def _fail(self, error: BaseException) -> None:
+        self._failure = _named(error)
+        self._tell(self._on_failure, self._failure)
+
+    def _tell(self, callback: Callable[..., None], *args: Any) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits any more
+            self._loop.call_soon_threadsafe(partial(callback, *args))
+
+
+def _named(error: BaseException) -> FlyqError:
+    if isinstance(error, FlyqError):
+        return error
+    failure = StorageFailed(f"the writer of consensus met {type(error).__name__}: {error}")
+    failure.__cause__ = error
+    return failure
+
+
+def _set_result(future: asyncio.Future[Any], result: Any) -> None:
+    if not future.done():
+        future.set_result(result)
+
+
+def _set_exception(future: asyncio.Future[Any], error: FlyqError) -> None:
+    if not future.done():
+        future.set_exception(error)

@@ -1,0 +1,341 @@
+"""The follower of one partition in one leader epoch: F1 to F6, L10's half. A machine: pushes in, acks and steps out.
+
+A push is judged again from its beginning after every step that it needed: what was true before a truncation need not
+be after it. So `_judge` has no state but the log and `matched`.
+
+Invariants: `matched` <= LEO, and everything below it is the leader's; truncation happens only where F2 or F4 say so,
+never below the own high watermark (I8).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from msgspec.structs import replace
+
+from flyq.metadata.image.image import PartitionState
+from flyq.model.errors import (
+    CorruptBatch,
+    CorruptLog,
+    CorruptState,
+    FlyqError,
+    InvalidBatch,
+    StorageFailed,
+)
+from flyq.replica.core.matching import Batches, clipped, first_stray
+from flyq.replica.core.messages import (
+    DIVERGED,
+    FENCED,
+    GAP,
+    NONE,
+    NOT_READY,
+    OK,
+    PartitionAck,
+    PartitionPush,
+    pushed_batches,
+    to_keep,
+)
+from flyq.replica.core.outputs import BeginEpoch, ForgetEpochs, MoveStart, Now, Prepare, Reset, SetAside, Step, Truncate
+from flyq.replica.core.state import Surroundings
+from flyq.replica.core.store import Store
+from flyq.storage.producers.snapshot import decode_snapshot
+from flyq.storage.producers.state import ProducerTable
+
+_FROM_YOUR_START: Final = 0
+"""A GAP at 0 asks the leader to go on from its log start, whatever that is."""
+
+
+class LogsDisagree(StorageFailed):
+    """I8: the leader asks for what would take committed records away; the process must end and be looked at."""
+
+
+class Follower:
+    """`leader` is None while nobody leads; then every push is refused."""
+
+    def __init__(self, around: Surroundings, store: Store, state: PartitionState) -> None:
+        self.leader_epoch = state.leader_epoch
+        self.leader = state.leader
+        self.matched = NONE
+        self._recovery_epoch = state.recovery_epoch
+        self._around = around
+        self._store = store
+        self._held: deque[tuple[PartitionPush, Batches]] = deque()
+        self._held_bytes = 0
+        self._round = 0
+        self._start_wanted = NONE
+        self._last_ack: tuple[int, int, int, int] | None = None
+
+    def end(self) -> None:
+        """Another leader or epoch: what was held is void (I10)."""
+        self._held.clear()
+        self._held_bytes = 0
+
+    # -- pushes in ----------------------------------------------------------------------------------------------
+
+    def pushed(self, sender: int, push: PartitionPush, now: Now) -> None:
+        """F1, then all that the push asks for."""
+        if push.leader_epoch != self.leader_epoch or sender != self.leader:
+            code = FENCED if push.leader_epoch <= self.leader_epoch else NOT_READY
+            self._nack(sender, push, code, self.leader_epoch)
+            return
+        try:
+            batches = pushed_batches(push)
+        except (CorruptBatch, InvalidBatch):
+            return  # damaged on its way, or no leader's: it comes again
+        limits = self._around.limits
+        if self._held and (len(self._held) >= limits.held_pushes or self._held_bytes + push.size > limits.held_bytes):
+            return  # the leader finds the gap
+        self._held.append((push, batches))
+        self._held_bytes += push.size
+        self.work(now)
+        if self._held and self._held[-1][0] is push:  # it waits for the disk, without the other pushes of its frame
+            self._held[-1] = replace(push, data=to_keep(push.data), producers=to_keep(push.producers)), batches
+
+    def work(self, now: Now) -> None:
+        """Do what the held pushes ask for until a step is needed or none is left. Raises `CorruptLog` (S5)."""
+        while self._held and self._store.busy is None:
+            push, batches = self._held[0]
+            try:
+                done = self._judge(push, batches, now)
+            except CorruptLog:
+                raise  # S5
+            except StorageFailed as error:
+                self._store.fail(error)
+                return
+            except FlyqError:
+                done = True  # a full disk, or a log that does not take it: nothing was written, the leader asks again
+            if done:
+                self._held.popleft()
+                self._held_bytes -= push.size
+        if not self._held and self._store.busy is None:
+            self._follow_start()
+
+    def _judge(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
+        """True when the push is dealt with, False when a step has to come first."""
+        log = self._store.log
+        if self._start_is_void(push):
+            return self._set_aside()
+        start = batches[0][1].base_offset if batches else push.prev_offset + 1
+        if self._must_restart(push, start):
+            return self._restart(push, start)
+        strays = self._strays(push)
+        if strays != NONE:
+            return self._truncate(strays)
+        if push.prev_offset >= log.log_end_offset:
+            return self._nack(self._leader(), push, GAP, log.log_end_offset)
+        if not self._agrees_before(push, batches):
+            return self._diverged(push, start)
+        return self._take(push, batches, now)
+
+    def _strays(self, push: PartitionPush) -> int:
+        """F2: from LESO on the leader has only records of its own epoch; where others begin here, `NONE` = nowhere."""
+        log = self._store.log
+        z = max(push.first_own, log.log_start_offset)
+        stray = log.log_end_offset > z and self._store.epoch_of(z) < push.leader_epoch
+        return z if stray else NONE
+
+    def _start_is_void(self, push: PartitionPush) -> bool:
+        """F5: the own start was learned before an unclean recovery and is beyond the leader's."""
+        log = self._store.log
+        return log.log_start_offset > push.log_start and log.start_learned < self._recovery_epoch
+
+    def _must_restart(self, push: PartitionPush, start: int) -> bool:
+        """F6: behind the leader's start, or behind its tombstone horizon and not begun anew for it yet (S8). A log
+        start may lie within a batch: who has begun at that batch is behind the start, and does not begin again."""
+        log = self._store.log
+        if log.log_end_offset < push.log_start and not log.log_start_offset == log.log_end_offset == start:
+            return True
+        return log.log_end_offset < push.horizon and log.restarted_for != (push.leader_epoch, push.generation)
+
+    def _restart(self, push: PartitionPush, start: int) -> bool:
+        """F6: drop everything and begin at the leader's start, with a push that begins there. Where records follow, one
+        of them must show at which batch: the start may lie within it (L10)."""
+        if start > push.log_start or (not push.data and push.high_watermark > start):
+            return self._nack(self._leader(), push, GAP, _FROM_YOUR_START)
+        log = self._store.log
+        # what ends below the leader's start may go: the batch that holds the start may begin far below it (a hole)
+        if start < log.high_watermark and log.log_end_offset >= max(push.horizon, push.log_start):
+            return self._below_watermark(start)
+        try:
+            producers = decode_snapshot(bytes(push.producers), "a push", start) if len(push.producers) else ()
+            ProducerTable().load(producers, 0)
+        except (CorruptState, ValueError):
+            return True  # damaged on its way: it comes again
+        self._store.exclusive(
+            Reset(start, push.prev_epoch, push.leader_epoch, push.horizon, push.generation, producers)
+        )
+        return False
+
+    def _agrees_before(self, push: PartitionPush, batches: Batches) -> bool:
+        """F3: is the record before the push the leader's? What lies below the own start counts as matching. Where the
+        leader does not know the epoch (below its own start), the first batch must show it."""
+        log = self._store.log
+        if push.prev_offset < log.log_start_offset:
+            return True
+        if push.prev_epoch != NONE:
+            return self._store.epoch_of(push.prev_offset) == push.prev_epoch
+        if not batches:
+            return False
+        first = batches[0][1]
+        return first.base_offset < log.log_end_offset and (
+            self._store.epoch_of(first.base_offset) == first.leader_epoch
+        )
+
+    def _diverged(self, push: PartitionPush, start: int) -> bool:
+        """F3: say where the run of epochs begins; L10: below its start the leader has nothing to go back to."""
+        if start <= push.log_start:
+            return self._restart(push, start)
+        epochs = self._store.log.leader_epochs
+        at = max(epochs.run_start(push.prev_offset), self._store.log.log_start_offset)
+        return self._nack(self._leader(), push, DIVERGED, at, epochs.epoch_at(push.prev_offset))
+
+    # -- the log ------------------------------------------------------------------------------------------------
+
+    def _take(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
+        """F4: skip what is here with the same epoch, truncate where it is not, append the rest."""
+        log = self._store.log
+        first_new = len(batches)
+        for number, (_, header) in enumerate(batches):
+            if header.next_offset <= log.log_start_offset:
+                continue
+            present = max(header.base_offset, log.log_start_offset)
+            if present >= log.log_end_offset:
+                first_new = number
+                break
+            stray = first_stray(log.leader_epochs, header, present, log.log_end_offset)
+            if stray != NONE:
+                return self._truncate(stray)
+            if header.next_offset > log.log_end_offset:
+                if not header.is_hole:
+                    return self._truncate(header.base_offset)
+                first_new = number
+                break
+        if first_new < len(batches):
+            begin = max(log.log_end_offset, log.log_start_offset)
+            data, fresh = clipped(memoryview(push.data), batches[first_new:], begin)
+            if not self._append(data, fresh, now):
+                return False
+        end = batches[-1][1].next_offset if batches else push.prev_offset + 1
+        self._matched(push, max(end, log.log_start_offset), now)
+        return True
+
+    def _append(self, data: memoryview, batches: Batches, now: Now) -> bool:
+        """False when a step has to come first."""
+        store, log = self._store, self._store.log
+        first = batches[0][1]
+        newest = log.leader_epochs.latest
+        if newest > first.leader_epoch and store.epoch_of(log.log_end_offset) > first.leader_epoch:
+            store.exclusive(ForgetEpochs())  # begun as a leader that wrote nothing
+            return False
+        missing = log.epochs_to_begin(batches)
+        if missing and missing[0][1] <= log.log_end_offset:
+            store.exclusive(BeginEpoch(*missing[0]))
+            return False
+        if missing:  # epochs are begun one by one, each when the log has come to it
+            cut = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing[0][1])
+            batches, data = batches[:cut], data[: batches[cut][0]]
+        if not log.ready_to_append(len(data), now.wall_ms):
+            store.exclusive(Prepare(len(data)))
+            return False
+        log.append_stamped(data, batches, now.wall_ms)
+        store.appended(len(data), now)
+        return not missing
+
+    def _truncate(self, offset: int) -> bool:
+        """F5, I8."""
+        if offset < self._store.log.high_watermark:
+            return self._below_watermark(offset)
+        self._store.exclusive(Truncate(offset))
+        return False
+
+    def _below_watermark(self, offset: int) -> bool:
+        """F5: only what was learned before an unclean recovery may go, and then all of it."""
+        log = self._store.log
+        if log.high_watermark_epoch < self._recovery_epoch:
+            return self._set_aside()
+        self._store.fail(
+            LogsDisagree(
+                f"partition {self._store.id}: the leader of epoch {self.leader_epoch} asks to cut at {offset}, below "
+                f"the high watermark {log.high_watermark} that epoch {log.high_watermark_epoch} told; nothing was cut"
+            )
+        )
+        return True
+
+    def _set_aside(self) -> bool:
+        self.matched = NONE
+        self._store.exclusive(SetAside())
+        return False
+
+    # -- acks out -----------------------------------------------------------------------------------------------
+
+    def _matched(self, push: PartitionPush, end: int, now: Now) -> None:
+        """F6: what is matched, and what follows from it."""
+        log = self._store.log
+        self.matched = max(self.matched, end)
+        log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
+        self._round = push.round
+        self._start_wanted = max(self._start_wanted, push.log_start)
+        self._store.flush_if_due(now)
+        # under `group` the flush that is under way brings the ack
+        self._acknowledge(always=self._store.policy != "group" or log.flushed_offset >= self.matched)
+
+    def _acknowledge(self, *, always: bool = False) -> None:
+        """F6: under the own policy `group` only what is flushed counts as matched."""
+        log = self._store.log
+        if self.matched == NONE or self.leader is None:
+            return
+        flushed = min(self.matched, log.flushed_offset)
+        matched = flushed if self._store.policy == "group" else self.matched
+        news = (matched, flushed, log.log_start_offset, log.high_watermark)
+        if not always and news == self._last_ack:
+            return
+        self._last_ack = news
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *news)
+        self._store.out.ack(self.leader, ack)
+
+    def _nack(self, sender: int, push: PartitionPush, code: int, at: int, epoch: int = NONE) -> bool:
+        ack = PartitionAck(
+            push.topic_id,
+            push.partition,
+            push.leader_epoch,
+            push.round,
+            code,
+            at=at,
+            epoch=epoch,
+            asked=push.prev_offset,
+        )
+        self._store.out.ack(sender, ack)
+        return True
+
+    def _leader(self) -> int:
+        assert self.leader is not None, "a push was accepted, so somebody leads"
+        return self.leader
+
+    def _follow_start(self) -> None:
+        """L10: the own start follows to min(push.log_start, matched), no further."""
+        target = min(self._start_wanted, self.matched)
+        if target > self._store.log.log_start_offset:
+            self._store.exclusive(MoveStart(target, self.leader_epoch))
+
+    # -- steps --------------------------------------------------------------------------------------------------
+
+    def resume(self, step: Step | None, now: Now) -> None:
+        """An exclusive step is done."""
+        if isinstance(step, Reset):
+            self.matched = self._store.log.log_end_offset
+        self.work(now)
+        if isinstance(step, MoveStart):
+            self._acknowledge()
+
+    def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
+        """A full disk: what needed the step is dropped; the leader asks again."""
+        if self._held and not isinstance(step, MoveStart):
+            push, _ = self._held.popleft()
+            self._held_bytes -= push.size
+        self._start_wanted = NONE
+        self.work(now)
+
+    def flushed(self, now: Now) -> None:
+        """FLO has risen."""
+        self._acknowledge()

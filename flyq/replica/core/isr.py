@@ -1,0 +1,76 @@
+"""L7: who is proposed for the ISR, one proposal at a time.
+
+A proposal is identified by the partition epoch at which it was made. It stays unresolved, and its members stay in the
+quorum (L5), until metadata shows a higher one; a timeout does not resolve it: the same one is sent again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from flyq.metadata.commands.commands import IsrProposal
+from flyq.metadata.image.image import PartitionState
+from flyq.replica.core.messages import NONE
+from flyq.replica.core.progress import Progress
+
+LAG_SECONDS = 5.0
+"""replica.lag.time.max: a member that was not caught up for that long is proposed to leave."""
+PROPOSE_AGAIN_SECONDS = 1.0
+
+
+class InSync:
+    """The proposal of one leader epoch."""
+
+    def __init__(self) -> None:
+        self.proposal: IsrProposal | None = None
+        self._sent_at = float("-inf")
+
+    @property
+    def proposed(self) -> tuple[int, ...]:
+        """Members that the unresolved proposal names."""
+        return tuple(self.proposal.isr) if self.proposal is not None else ()
+
+    def resolved_by(self, state: PartitionState) -> bool:
+        """Metadata has come to `state`: is the proposal settled, one way or the other?"""
+        if self.proposal is None or state.partition_epoch <= self.proposal.partition_epoch:
+            return False
+        self.proposal = None
+        return True
+
+    def propose(self, state: PartitionState, isr: Iterable[int], incarnations: Mapping[int, int]) -> None:
+        """Make the one proposal."""
+        members = [broker for broker in state.replicas if broker in set(isr)]
+        self.proposal = IsrProposal(
+            state.topic_id,
+            state.partition,
+            state.leader_epoch,
+            state.partition_epoch,
+            members,
+            {str(broker): incarnations[broker] for broker in members if broker in incarnations},
+        )
+        self._sent_at = float("-inf")
+
+    def due(self, now: float) -> IsrProposal | None:
+        """What is to be sent now, for the first time or again."""
+        if self.proposal is None or now - self._sent_at < PROPOSE_AGAIN_SECONDS:
+            return None
+        self._sent_at = now
+        return self.proposal
+
+    def next_due(self) -> float:
+        """When `due` may have something."""
+        return self._sent_at + PROPOSE_AGAIN_SECONDS if self.proposal is not None else float("inf")
+
+
+def may_join(
+    progress: Progress, position: int, *, fenced: bool, high_watermark: int, first_own: int, log_start: int
+) -> bool:
+    """L7: unfenced, `position` (match) at or above the high watermark and LESO, and the log start followed."""
+    if fenced or position == NONE:
+        return False
+    return position >= high_watermark and position >= first_own and progress.log_start >= log_start
+
+
+def must_leave(progress: Progress, log_end: int, now: float) -> bool:
+    """L7: not caught up for too long."""
+    return progress.matched < log_end and now - progress.caught_up_at > LAG_SECONDS

@@ -1,0 +1,350 @@
+"""The leader of one partition in one leader epoch: L1, L2, L5 to L10, C1 to C3. A machine: time and messages in, all
+that it wants goes to the outbox.
+
+Invariants: the high watermark is at or below what every member of the quorum has acknowledged in this epoch (L5), and
+only this object raises it while it leads; `first_own` (LESO) is the log's end when it began.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flyq.metadata.commands.commands import LedPartition
+from flyq.metadata.image.image import PartitionState
+from flyq.model.errors import (
+    FencedLeaderEpoch,
+    FlyqError,
+    LeaseExpired,
+    LogTruncated,
+    NotAvailable,
+    NotEnoughReplicas,
+    NotLeader,
+    NotReady,
+    OffsetOutOfRange,
+    StorageFull,
+)
+from flyq.replica.core.isr import InSync, may_join, must_leave
+from flyq.replica.core.messages import NONE, PartitionAck
+from flyq.replica.core.outputs import Answer, FlushAll, MoveStart, Now, ReadAhead, Step
+from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
+from flyq.replica.core.push import Pusher
+from flyq.replica.core.quorum import least, new_high_watermark, quorum
+from flyq.replica.core.state import Surroundings
+from flyq.replica.core.store import FOREVER, Store
+from flyq.storage.files.log_types import ReadResult
+from flyq.storage.producers.snapshot import Rows
+
+FULL_SECONDS = 5.0
+"""After a full disk nothing is accepted for that long (L2)."""
+
+
+class Leader:
+    """`begin` comes first, once the log is at rest (L1)."""
+
+    def __init__(self, around: Surroundings, store: Store, state: PartitionState, min_insync: int, now: Now) -> None:
+        self.leader_epoch = state.leader_epoch
+        self.state = state
+        self.min_insync = min_insync
+        self.first_own = store.log.log_end_offset
+        self.serving = False
+        self.in_sync = InSync()
+        self.pusher = Pusher(around, store, state, self.first_own, now)
+        self.produce_queue = Produce(around, store, state.leader_epoch, self.pusher.appended)
+        self._around = around
+        self._store = store
+        self._members = quorum(state.isr, None)
+        self._starts: list[tuple[int, Any]] = []
+        self._wanted_start = NONE
+        self._resigned_at = float("-inf")
+
+    # -- the epoch --------------------------------------------------------------------------------------------
+
+    def begin(self, now: Now) -> None:
+        """L1: at a recovery epoch nothing is pushed or served before all of the log is on the disk."""
+        if self.leader_epoch == self.state.recovery_epoch:
+            self._store.exclusive(FlushAll())
+        else:
+            self._serve(now)
+
+    def _serve(self, now: Now) -> None:
+        self.serving = True
+        self._store.flush_if_due(now)
+        self.moved(now)
+        self._pump()
+
+    def update(self, state: PartitionState, min_insync: int, now: Now) -> None:
+        """Metadata has changed within the epoch: ISR, M, incarnations, or a proposal was settled."""
+        self.state, self.min_insync = state, min_insync
+        self.in_sync.resolved_by(state)
+        self._members = quorum(state.isr, self.in_sync.proposed)
+        self.pusher.update(state, self._members, now)
+        if self.serving:
+            self.moved(now)
+            self._pump()
+
+    def end(self) -> None:
+        """L1: another leader or epoch."""
+        self.serving = False
+        self.pusher.tail.clear()
+        self.produce_queue.fail()
+        for _, request in self._starts:
+            self._store.out.answers.append(Answer(request, error=_not_leader(self._store)))
+        self._starts.clear()
+
+    # -- produce ----------------------------------------------------------------------------------------------
+
+    def produce(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> None:
+        """L2. `data` is writable; `batches` were checked. The answer comes through the outbox (none for acks=0).
+        Raises what refuses it, with nothing written: `NotReady`, `NotEnoughReplicas`, `LeaseExpired`, `StorageFull`,
+        `PartitionOverloaded`."""
+        if not self.serving:
+            raise NotReady(f"partition {self._store.id} is about to be led here; retry shortly")
+        if acks == ACKS_ALL and len(self.state.isr) < self.min_insync:
+            raise NotEnoughReplicas(
+                f"partition {self._store.id} has {len(self.state.isr)} replicas in sync, needed are {self.min_insync}"
+            )
+        if acks == ACKS_LEADER and not self._around.lease.held(now.seconds):
+            raise LeaseExpired
+        full = self.produce_queue.full_since
+        if full is not None and now.seconds - full < FULL_SECONDS:
+            raise StorageFull
+        if self.produce_queue.offer(request, data, batches, acks, now):
+            self._appended(now)
+        else:  # in the log already, it may be acknowledged at once (P3)
+            self.produce_queue.reached(self._store.own, self._acknowledgeable())
+        if self.produce_queue.full_since != full:
+            self.resign(now)
+
+    def _appended(self, now: Now) -> None:
+        self._pump()
+        if self._store.policy != "group":
+            if len(self._members) == 1:
+                self.moved(now)
+            else:  # others count too, and have said nothing new
+                self.produce_queue.reached(self._store.own, NONE)
+
+    def _pump(self) -> None:
+        if self.pusher.followers:
+            self._store.out.pumps[self._store.id] = None
+
+    def pump(self, now: Now) -> None:
+        """Everything of this moment has come: send followers what they lack. Raises `CorruptLog` (S5)."""
+        if self.serving:
+            self.pusher.pump(now)
+
+    # -- high watermark, acknowledgements, ISR ------------------------------------------------------------------
+
+    def moved(self, now: Now) -> bool:
+        """Something that L5, L6 or L7 depends on may have changed. True when the high watermark rose, of which all
+        followers are told."""
+        log, pusher = self._store.log, self.pusher
+        own = self._store.own
+        target = new_high_watermark(
+            own, self._around.me, self.state.isr, self._members, self.min_insync, pusher.position
+        )
+        rose = target > log.high_watermark
+        if rose:
+            log.raise_high_watermark(target, self.leader_epoch)
+            self._store.out.advanced.append(self._store.id)
+        self.produce_queue.reached(own, self._acknowledgeable())
+        if self._starts:
+            self._answer_starts()
+        if pusher.followers:
+            self._consider_isr(now)
+            if rose:
+                self._pump()
+        return rose
+
+    def _acknowledgeable(self) -> int:
+        """L6: below the high watermark, under `group` also on the disks of a quorum (it may have risen under another
+        policy); and M is asked for again (I9): it may have been raised since, when a copy of an old request comes."""
+        log = self._store.log
+        if len(self.state.isr) < self.min_insync:
+            return NONE
+        if self._store.policy != "group":
+            return log.high_watermark
+        return min(log.high_watermark, least(log.flushed_offset, self._around.me, self._members, self.pusher.flushed))
+
+    def _consider_isr(self, now: Now) -> None:
+        """L7: one proposal at a time."""
+        if self.in_sync.proposal is None:
+            isr, log = self.state.isr, self._store.log
+            wanted: set[int] | None = None
+            for broker, progress in self.pusher.followers.items():
+                if must_leave(progress, log.log_end_offset, now.seconds):
+                    if broker in isr:
+                        wanted = set(isr) if wanted is None else wanted
+                        wanted.discard(broker)  # nor may it join: it would come and go as fast as metadata can
+                elif broker not in isr and may_join(
+                    progress,
+                    self.pusher.position(broker),
+                    fenced=self._around.is_fenced(broker),
+                    high_watermark=log.high_watermark,
+                    first_own=self.first_own,
+                    log_start=log.log_start_offset,
+                ):
+                    wanted = set(isr) if wanted is None else wanted
+                    wanted.add(broker)
+            if wanted is not None:
+                incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
+                incarnations[self._around.me] = self._around.incarnation
+                self.in_sync.propose(self.state, wanted, incarnations)
+                self._members = quorum(self.state.isr, self.in_sync.proposed)
+                self.pusher.update(self.state, self._members, now)
+                self._pump()
+        proposal = self.in_sync.due(now.seconds)
+        if proposal is not None:
+            self._store.out.isr_proposals.append(proposal)
+
+    # -- messages, steps, time ----------------------------------------------------------------------------------
+
+    def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
+        """An ack of a follower. L4: of another leader epoch it means nothing."""
+        if ack.leader_epoch != self.leader_epoch or not self.serving:
+            return
+        if self.pusher.acknowledged(sender, incarnation, ack, now):
+            self.moved(now)
+        self._pump()
+
+    def flushed(self, now: Now) -> None:
+        """FLO has risen."""
+        if self.serving:
+            if self.produce_queue.drain(now):
+                self._pump()
+            self.moved(now)
+
+    def resume(self, step: Step | None, now: Now) -> None:
+        """An exclusive step is done."""
+        self.pusher.tail.clear()  # some steps change the log
+        if isinstance(step, FlushAll):
+            self._serve(now)
+        if not self.serving:
+            return
+        self._move_start()
+        if self.produce_queue.drain(now):
+            self._pump()
+        self.moved(now)
+        self._pump()
+
+    def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
+        """A full disk."""
+        if isinstance(step, FlushAll):
+            return
+        if isinstance(step, MoveStart):
+            starts, self._starts = self._starts, []
+            self._wanted_start = NONE
+            for _, request in starts:
+                self._store.out.answers.append(Answer(request, error=error))
+            return
+        self.produce_queue.refuse_first(error)
+        self.produce_queue.full_since = now.seconds
+        self.resign(now)
+
+    def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
+        """A worker has read for a push."""
+        if self.serving:
+            self.pusher.read_done(step, found, rows, now)
+
+    def tick(self, now: Now) -> None:
+        """Time has passed."""
+        if not self.serving:
+            return
+        self.pusher.tick(now)
+        if self.produce_queue.drain(now):
+            self._pump()
+        self.moved(now)
+
+    def next_due(self) -> float:
+        """When `tick` may have something to do."""
+        if not self.serving:
+            return FOREVER
+        return min(self.pusher.next_due(), self.in_sync.next_due())
+
+    def resign(self, now: Now) -> None:
+        """M4, L2, L8: let another one lead, if one may."""
+        if now.seconds - self._resigned_at >= 1.0:
+            self._resigned_at = now.seconds
+            self._store.out.resigns.append(LedPartition(*self._store.id, self.leader_epoch))
+
+    # -- log start ----------------------------------------------------------------------------------------------
+
+    def delete_records(self, request: Any, before_offset: int, now: Now) -> None:
+        """L10: the log starts at `before_offset` (-1 = the high watermark) everywhere; answered with the new start as
+        `base_offset`. Raises `OffsetOutOfRange` above the high watermark, `NotReady`."""
+        self.move_start(before_offset, now, request)
+
+    def move_start(self, before_offset: int, now: Now, request: Any = None) -> None:
+        """The same for retention, which wants no answer."""
+        watermark = self._store.log.high_watermark
+        target = watermark if before_offset < 0 else before_offset
+        if not self.serving:
+            raise NotReady(f"partition {self._store.id} is about to be led here; retry shortly")
+        if target > watermark:
+            raise OffsetOutOfRange(
+                f"cannot delete up to {target}: the high watermark of partition {self._store.id} is {watermark}",
+                {"start": self._store.log.log_start_offset, "end": watermark},
+            )
+        if request is not None:
+            self._starts.append((target, request))
+        self._wanted_start = max(self._wanted_start, target)
+        self._move_start()
+        if self._store.busy is None:
+            self.moved(now)
+
+    def _move_start(self) -> None:
+        if self._store.busy is None and self._wanted_start > self._store.log.log_start_offset:
+            self._store.exclusive(MoveStart(self._wanted_start, self.leader_epoch))
+
+    def _answer_starts(self) -> None:
+        """L10: when |ISR| >= M and all of Q have acknowledged it."""
+        if len(self.state.isr) < self.min_insync:
+            return
+        start = self._store.log.log_start_offset
+        reached = least(start, self._around.me, self._members, lambda b: self.pusher.followers[b].log_start)
+        for entry in [entry for entry in self._starts if entry[0] <= reached]:
+            self._starts.remove(entry)
+            self._store.out.answers.append(Answer(entry[1], start, start))
+
+    # -- reads --------------------------------------------------------------------------------------------------
+
+    def check_fetch(self, offset: int, leader_epoch: int, last_epoch: int) -> int:
+        """The offset below which a fetch at `offset` may be answered (C1); at or below `offset` = empty, retry (C2).
+        `leader_epoch` and `last_epoch` are what the client knows, -1 = nothing. Raises `FencedLeaderEpoch`,
+        `NotReady`, `OffsetOutOfRange`, `LogTruncated` (C3)."""
+        self.check_epoch(leader_epoch)
+        log = self._store.log
+        if not log.log_start_offset <= offset <= log.log_end_offset:
+            raise OffsetOutOfRange(
+                f"partition {self._store.id} has the offsets {log.log_start_offset} to {log.log_end_offset}",
+                {"start": log.log_start_offset, "end": log.high_watermark},
+            )
+        if last_epoch >= 0 and offset > log.log_start_offset and self._store.epoch_of(offset - 1) != last_epoch:
+            raise LogTruncated(
+                f"record {offset - 1} of partition {self._store.id} has leader epoch "
+                f"{self._store.epoch_of(offset - 1)}, the reader saw {last_epoch}",
+                {"start": log.log_start_offset, "end": log.high_watermark},
+            )
+        return log.high_watermark
+
+    def latest_offset(self, leader_epoch: int, now: Now) -> int:
+        """ListOffsets(latest). Raises `NotAvailable` until the high watermark has reached LESO (C2), `LeaseExpired`
+        (L9), and as `check_epoch`."""
+        self.check_epoch(leader_epoch)
+        if not self._around.lease.held(now.seconds):
+            raise LeaseExpired
+        if self._store.log.high_watermark < self.first_own:
+            raise NotAvailable
+        return self._store.log.high_watermark
+
+    def check_epoch(self, leader_epoch: int) -> None:
+        """C1: the client's epoch against this one; -1 = it knows none."""
+        if not self.serving:
+            raise NotReady(f"partition {self._store.id} is about to be led here; retry shortly")
+        if 0 <= leader_epoch < self.leader_epoch:
+            raise FencedLeaderEpoch(details={"leader_epoch": self.leader_epoch})
+        if leader_epoch > self.leader_epoch:
+            raise NotReady(details={"leader_epoch": self.leader_epoch})
+
+
+def _not_leader(store: Store) -> FlyqError:
+    return NotLeader(f"the leader of partition {store.id} has changed")

@@ -1,0 +1,177 @@
+"""Appends of a leader: admitted, written whole, acknowledged (L2, L6, P3).
+
+Requests are appended in their order. They wait while a step changes the log or while too much is unflushed; what waits
+is bounded. Every request is answered once: with acks=0 as soon as its bytes are not needed any more. Invariant: whoever
+waits for an acknowledgement was admitted in this leader epoch.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from flyq.model.errors import (
+    DuplicateSequence,
+    FlyqError,
+    InvalidRequest,
+    NotLeader,
+    PartitionOverloaded,
+    StorageFailed,
+    StorageFull,
+)
+from flyq.records.header import BatchHeader
+from flyq.replica.core.duplicates import repeated
+from flyq.replica.core.messages import NONE
+from flyq.replica.core.outputs import Answer, BeginEpoch, Now, Prepare
+from flyq.replica.core.state import Surroundings
+from flyq.replica.core.store import Store
+
+ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
+Batches = Sequence[tuple[int, BatchHeader]]
+
+
+class _Queued(msgspec.Struct, frozen=True):
+    """A request that could not be appended at once."""
+
+    request: Any
+    data: memoryview
+    batches: Batches
+    acks: int
+
+
+class Produce:
+    """One partition's, in one leader epoch. `on_append` hears what was appended and its offsets [base, next)."""
+
+    def __init__(
+        self, around: Surroundings, store: Store, leader_epoch: int, on_append: Callable[[memoryview, int, int], None]
+    ) -> None:
+        self._around = around
+        self._store = store
+        self._leader_epoch = leader_epoch
+        self._on_append = on_append
+        self._queue: deque[_Queued] = deque()
+        self._queued_bytes = 0
+        self._number = 0
+        self._local: list[tuple[int, int, Answer]] = []
+        self._all: list[tuple[int, int, Answer]] = []
+        self.full_since: float | None = None
+        """When an append last found the disk full (L2)."""
+
+    @property
+    def waiting(self) -> int:
+        """Requests that are not answered."""
+        return len(self._queue) + len(self._local) + len(self._all)
+
+    def offer(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> bool:
+        """Append, or take a place in the queue; True when something was appended. The answer goes to the outbox.
+        Raises `PartitionOverloaded`, or `InvalidRequest` (P1); nothing is written then."""
+        if acks != ACKS_ALL and any(header.producer_id >= 0 for _, header in batches):
+            raise InvalidRequest(
+                f"batches with a producer id are acknowledged by all in-sync replicas: acks must be -1, not {acks} (P1)"
+            )
+        if self._queue and self._queued_bytes + len(data) > self._around.limits.queued_bytes:
+            raise PartitionOverloaded(
+                f"{self._queued_bytes} bytes wait to be written to partition {self._store.id}; retry with backoff"
+            )
+        self._queue.append(_Queued(request, data, batches, acks))
+        self._queued_bytes += len(data)
+        return self.drain(now)
+
+    def drain(self, now: Now) -> bool:
+        """Append what waits, in order, as far as it goes."""
+        appended = False
+        store = self._store
+        while self._queue and store.busy is None:
+            queued = self._queue[0]
+            size = len(queued.data)
+            if store.log.leader_epochs.latest != self._leader_epoch:
+                store.exclusive(BeginEpoch(self._leader_epoch, store.log.log_end_offset))
+            elif not store.log.ready_to_append(size, now.wall_ms):
+                store.exclusive(Prepare(size))
+            elif store.flush.must_wait(size):
+                store.flush.hurry()
+                store.flush_if_due(now)
+                break
+            else:
+                self._queue.popleft()
+                self._queued_bytes -= size
+                appended |= self._append(queued, now)
+        return appended
+
+    def _append(self, queued: _Queued, now: Now) -> bool:
+        """True when something was written. L2: all or nothing. P3: what is in the log already is not appended, and its
+        answer waits as for the first time, in this leader epoch (L6)."""
+        log = self._store.log
+        try:
+            verdicts = log.judge(queued.batches, self._around.may_evict_producers)
+            known = None if verdicts is None else repeated(queued.batches, verdicts)
+            if known is not None and not known.fresh:
+                self._wait(queued, known.end, *known.places(NONE))
+                return False
+            data, batches = (queued.data, queued.batches) if known is None else known.cut_out(queued.data)
+            result = log.append(data, batches, self._leader_epoch, now.wall_ms)
+        except DuplicateSequence as error:
+            # it is in the log, who knows where: told as late as an acknowledgement would be (L6)
+            self._number += 1
+            heapq.heappush(self._all, (int(error.details["below"]), self._number, Answer(queued.request, error=error)))
+            return False
+        except StorageFull as error:
+            self.full_since = now.seconds
+            self._refuse(queued, error)
+            return False
+        except StorageFailed as error:  # some of it, or all, may be on the disk and be found by the next start
+            self._refuse(queued, StorageFailed(error.message, error.details | {"outcome": "unknown"}))
+            self._store.fail(error)
+            return False
+        except FlyqError as error:
+            self._refuse(queued, error)
+            return False
+        self._store.appended(result.size, now)
+        self._on_append(data, result.base_offset, result.next_offset)
+        if known is None:
+            self._wait(queued, result.next_offset, result.base_offset, result.next_offset)
+        else:
+            self._wait(queued, max(known.end, result.next_offset), *known.places(result.base_offset))
+        return True
+
+    def _refuse(self, queued: _Queued, error: FlyqError) -> None:
+        self._store.out.answers.append(Answer(queued.request, error=error))
+
+    def _wait(self, queued: _Queued, end: int, base: int, following: int, offsets: tuple[int, ...] = ()) -> None:
+        """Answer once everything below `end` is acknowledged."""
+        answer = Answer(queued.request, base, following, offsets=offsets)
+        if queued.acks == ACKS_NONE:
+            self._store.out.answers.append(answer)
+            return
+        self._number += 1
+        entry = (end, self._number, answer)
+        heapq.heappush(self._local if queued.acks == ACKS_LEADER else self._all, entry)
+
+    def reached(self, local: int, everywhere: int) -> None:
+        """L6: `local` is what this replica counts as its own, `everywhere` what acks=all may be told."""
+        for waiting, end in ((self._local, local), (self._all, everywhere)):
+            while waiting and waiting[0][0] <= end:
+                self._store.out.answers.append(heapq.heappop(waiting)[2])
+
+    def fail(self) -> None:
+        """L1: the leader epoch is over. What was appended may be committed yet: its outcome is not known."""
+        told = f"the leader of partition {self._store.id} has changed"
+        for queued in self._queue:
+            self._refuse(queued, NotLeader(told))
+        unknown = NotLeader(f"{told}; whether the write lasts is not known", {"outcome": "unknown"})
+        for _, _, answer in (*self._local, *self._all):
+            self._store.out.answers.append(Answer(answer.request, error=unknown))
+        self._queue.clear()
+        self._local.clear()
+        self._all.clear()
+
+    def refuse_first(self, error: FlyqError) -> None:
+        """The step that the first queued request needs could not be done; the next one tries again."""
+        if self._queue:
+            queued = self._queue.popleft()
+            self._queued_bytes -= len(queued.data)
+            self._refuse(queued, error)

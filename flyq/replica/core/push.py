@@ -1,0 +1,281 @@
+"""The leader's side of replication: what goes to each follower, and what comes back (L3, L4, F3).
+
+Followers that have everything are left alone: a partition at rest sends nothing.
+"""
+
+from __future__ import annotations
+
+from flyq.metadata.image.image import PartitionState
+from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
+from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
+from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
+from flyq.replica.core.quorum import quorum
+from flyq.replica.core.state import Surroundings
+from flyq.replica.core.store import FOREVER, Store
+from flyq.replica.core.tail import Piece
+from flyq.storage.files.log_types import ReadResult
+from flyq.storage.producers.snapshot import Rows, encode_snapshot
+
+_NOTHING = b""
+
+
+class Pusher:
+    """All followers of one partition in one leader epoch. `generation` counts the swaps of this epoch that removed
+    tombstones (S8)."""
+
+    def __init__(self, around: Surroundings, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
+        self.followers: dict[int, Progress] = {}
+        self.tail = around.tails.new()
+        self.generation = 0
+        self._around = around
+        self._store = store
+        self._state = state
+        self._first_own = first_own
+        self._members = quorum(state.isr, None)
+        self.update(state, self._members, now)
+
+    def update(self, state: PartitionState, members: frozenset[int], now: Now) -> None:
+        """Metadata or the quorum has changed within the leader epoch. B2: a follower in another incarnation starts from
+        nothing. Acknowledgements wait for `members` (Q), so the throttle never holds them back."""
+        self._state = state
+        for broker in state.replicas:
+            if broker == self._around.me:
+                continue
+            incarnation = self._around.incarnation_of(broker)
+            known = self.followers.get(broker)
+            if known is None or known.incarnation != incarnation:
+                self.followers[broker] = Progress(incarnation, self._store.log.log_end_offset, now.seconds)
+            elif broker in members and broker not in self._members:
+                known.not_before = now.seconds
+        self._members = members
+
+    def position(self, broker: int) -> int:
+        """L4: match[broker], `NONE` if it has none: `flushed` while the policy here is `group`, else `matched`."""
+        progress = self.followers.get(broker)
+        if progress is None:
+            return NONE
+        return progress.flushed if self._store.policy == "group" else progress.matched
+
+    def flushed(self, broker: int) -> int:
+        """What the follower has on its disk, `NONE` = unheard of (L6)."""
+        progress = self.followers.get(broker)
+        return NONE if progress is None else progress.flushed
+
+    def appended(self, data: memoryview, start: int, following: int) -> None:
+        """The log has grown by `data`, offsets [start, following)."""
+        if self.followers:
+            self.tail.add(data, start, following)
+
+    # -- out ------------------------------------------------------------------------------------------------
+
+    def pump(self, now: Now) -> None:
+        """Send every follower what it lacks, as far as its window allows. Raises `CorruptLog` (S5)."""
+        for peer, progress in self.followers.items():
+            self.pump_one(peer, progress, now)
+        if self.tail:
+            self.tail.drop_below(min(progress.next for progress in self.followers.values()))
+
+    def pump_one(self, peer: int, progress: Progress, now: Now) -> None:
+        """The same for one."""
+        log = self._store.log
+        while progress.next < log.log_end_offset and progress.may_send(now.seconds):
+            if not self._push_data(peer, progress, now):
+                return
+        if not progress.may_send(now.seconds):
+            return
+        watermark, log_start = progress.told
+        if not progress.probing and log_start == log.log_start_offset:
+            if watermark == log.high_watermark or now.seconds < progress.watermark_at:
+                return
+            progress.watermark_at = now.seconds + WATERMARK_SECONDS
+        self._push(peer, progress, max(progress.next, log.log_start_offset), _NOTHING, 0, now)
+
+    def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
+        """False when it must wait: for the throttle, or for the disk."""
+        throttled = peer not in self._members
+        if throttled and (at := self._wait_until(peer, now)) > now.seconds:
+            progress.not_before = at
+            return False
+        log, size = self._store.log, self._around.limits.push_bytes
+        offset = max(progress.next, log.log_start_offset)
+        found: ReadResult | Piece | None = None
+        if not self._must_be_read(offset):
+            found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
+        if found is None or self._must_be_read(found.start_offset):
+            if throttled:  # taken before it is read: else all partitions would read at once
+                self._around.throttle.take(size)
+            progress.reading = True
+            self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
+            return False
+        if throttled:
+            self._around.throttle.take(len(found.data))
+        self._push_found(peer, progress, found, (), now)
+        return True
+
+    def _wait_until(self, peer: int, now: Now) -> float:
+        """When a follower that nobody waits for may be sent more: its broker has dealt with most of what such were
+        sent, and the throttle lets it pass."""
+        at, link = self._around.throttle.wait_until(now.seconds), self._around.links.get(peer)
+        if link is None or (at <= now.seconds and link.has_room()):
+            return at
+        return max(at, link.next_turn(now.seconds))
+
+    def _begins_copies(self, start: int) -> bool:
+        """Whoever is behind the log's start begins anew with a push that begins there (F6): it has to say which
+        producers stood before it."""
+        return 0 < start <= self._store.log.log_start_offset
+
+    def _must_be_read(self, start: int) -> bool:
+        """By a worker: where copies begin, and what another step may be taking away at this moment; it comes first."""
+        busy = self._store.busy
+        return self._begins_copies(start) or (isinstance(busy, MoveStart) and start <= busy.offset)
+
+    def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
+        """A worker has read for a push: batches, and what is known of producers before them if that was asked. `found`
+        None: what was asked for is not in the log any more. When the start has come to it meanwhile, it is read again.
+        """
+        progress = self.followers.get(step.peer)
+        if progress is None or not progress.reading or progress.round != step.round:
+            return
+        progress.reading = False
+        if step.peer not in self._members:
+            self._around.throttle.take((len(found.data) if found is not None else 0) - step.max_bytes)
+        if found is not None and len(found.data) and (rows is not None or not self._begins_copies(found.start_offset)):
+            self._push_found(step.peer, progress, found, rows or (), now)
+        self.pump_one(step.peer, progress, now)
+
+    def _push_found(self, peer: int, progress: Progress, found: ReadResult | Piece, rows: Rows, now: Now) -> None:
+        offsets = found.next_offset - found.start_offset
+        self._push(peer, progress, found.start_offset, found.data, offsets, now, rows)
+
+    def _push(
+        self,
+        peer: int,
+        progress: Progress,
+        start: int,
+        data: bytes | bytearray | memoryview,
+        offsets: int,
+        now: Now,
+        rows: Rows = (),
+    ) -> None:
+        """One push that begins at offset `start` and covers `offsets` of them; `rows`: the producers before it (F6)."""
+        state, log = self._state, self._store.log
+        watermark, log_start = news = log.high_watermark, log.log_start_offset  # once: a worker may move the start
+        if 0 < start == log_start == log.log_end_offset:
+            rows = log.producer_rows(start)
+        producers = encode_snapshot(start, rows) if rows else b""
+        push = PartitionPush(
+            state.topic_id,
+            state.partition,
+            state.leader_epoch,
+            self._first_own,
+            start - 1,
+            self._store.epoch_of(start - 1),
+            watermark,
+            log_start,
+            log.tombstone_horizon,
+            self.generation,
+            progress.round,
+            data,
+            producers,
+        )
+        if progress.probing:
+            progress.base = start
+        progress.sent(start + offsets, len(data), news, now.seconds)
+        self._store.out.push(peer, push)
+        link = self._around.links.get(peer)
+        if link is not None and peer not in self._members:
+            link.pushed(push.size)
+
+    # -- in -------------------------------------------------------------------------------------------------
+
+    def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> bool:
+        """B2, L4: take an ack or nack of this leader epoch; True when a position may have risen."""
+        progress = self.followers.get(sender)
+        if progress is None or incarnation != self._around.incarnation_of(sender):
+            return False
+        if ack.code != OK:
+            if ack.round == progress.round:
+                self._go_back(progress, ack, now)
+            return False
+        end = self._store.log.log_end_offset
+        if ack.matched > end:
+            return False  # nobody can match what is not there
+        progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
+        progress.note_caught_up(end, now.seconds)
+        if ack.round == progress.round or progress.matched >= progress.base:  # or it was asked again before it answered
+            progress.probing = progress.waiting = False
+        return True
+
+    def _go_back(self, progress: Progress, ack: PartitionAck, now: Now) -> None:
+        """F3: continue where the follower says; it never lowers a position."""
+        log = self._store.log
+        if ack.code == GAP:
+            progress.rewind(min(max(ack.at, log.log_start_offset), log.log_end_offset))
+        elif ack.code == DIVERGED:
+            epoch, end = log.leader_epochs.end_of(ack.epoch, log.log_end_offset)
+            # the same epoch in both logs means the same records as far as both have them
+            at = end if epoch == ack.epoch and end <= ack.asked else ack.at
+            progress.rewind(min(max(at, log.log_start_offset), log.log_end_offset))
+        elif ack.code == NOT_READY:
+            progress.rewind(progress.base, now.seconds + NOT_READY_SECONDS)
+
+    def peer_lost(self, peer: int, now: Now) -> None:
+        """The connection broke: what was under way is gone."""
+        progress = self.followers.get(peer)
+        if progress is not None and (progress.in_flight or progress.waiting):
+            progress.rewind(progress.base if progress.matched == NONE else progress.matched)
+            self.pump_one(peer, progress, now)
+
+    # -- time -----------------------------------------------------------------------------------------------
+
+    def is_settled(self, progress: Progress) -> bool:
+        """Nothing is to be sent, and nothing is to be learned."""
+        log = self._store.log
+        return (
+            not progress.probing
+            and self._known(progress) >= log.log_end_offset
+            and progress.high_watermark >= log.high_watermark
+            and progress.log_start >= log.log_start_offset
+        )
+
+    def _known(self, progress: Progress) -> int:
+        return progress.flushed if self._store.policy == "group" else progress.matched
+
+    def tick(self, now: Now) -> None:
+        """Ask again those who have not answered. What was lost shows as a gap; a slow disk is not sent more."""
+        end = self._store.log.log_end_offset
+        for peer, progress in self.followers.items():
+            progress.note_caught_up(end, now.seconds)
+            if not self.is_settled(progress) and self._is_late(peer, progress, now):
+                if progress.probing and progress.waiting:
+                    progress.rewind(progress.base)
+                elif not progress.probing and not progress.reading:
+                    start = self._store.log.log_start_offset
+                    at = max(progress.next, start)
+                    if at == start < end:
+                        progress.rewind(at)  # F6: with records, and the producers before them
+                    else:
+                        self._push(peer, progress, at, _NOTHING, 0, now)
+            self.pump_one(peer, progress, now)
+
+    def _is_late(self, peer: int, progress: Progress, now: Now) -> bool:
+        """Should it have answered? Not while what it was sent waits its turn there: more would only make it slower."""
+        if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.look_at):
+            return False
+        link = self._around.links.get(peer)
+        if link is None or link.has_seen(progress.sent_at):
+            return True
+        progress.look_at = link.next_turn(now.seconds) + RESEND_SECONDS
+        return False
+
+    def next_due(self) -> float:
+        """When `tick` may have something to do."""
+        due = FOREVER
+        for progress in self.followers.values():
+            if not self.is_settled(progress):
+                again = max(progress.sent_at + RESEND_SECONDS, progress.look_at)
+                due = min(due, progress.not_before if progress.not_before > progress.sent_at else again)
+                if progress.told[0] != self._store.log.high_watermark and progress.may_send(progress.watermark_at):
+                    due = min(due, progress.watermark_at)
+        return due

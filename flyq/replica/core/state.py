@@ -1,0 +1,54 @@
+"""What the machines of one broker share: who it is, what metadata says of brokers, lease, throttle, limits, outbox."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.metadata.image.image import MetadataImage
+from flyq.replica.core.lease import Lease
+from flyq.replica.core.links import Link
+from flyq.replica.core.outputs import Outbox
+from flyq.replica.core.tail import Tails
+from flyq.replica.core.throttle import Throttle
+from flyq.storage.producers.evictions import EVICTION_LEVEL
+
+
+class Limits(msgspec.Struct, frozen=True):
+    """Bytes of one push, of appends that wait in a partition, and of pushes that a follower holds; most that is sent
+    in a second to followers that are not in sync, all together (0 = no limit)."""
+
+    push_bytes: int = 1024 * 1024
+    queued_bytes: int = 64 * 1024 * 1024
+    held_bytes: int = 8 * 1024 * 1024
+    held_pushes: int = 32
+    catch_up_bytes_per_second: int = 0
+
+
+class Surroundings:
+    """One per broker and life."""
+
+    def __init__(self, me: int, incarnation: int, image: MetadataImage, *, limits: Limits | None = None) -> None:
+        self.me = me
+        self.incarnation = incarnation
+        self.set_image(image)
+        self.out = Outbox()
+        self.links: dict[int, Link] = {}
+        """By peer."""
+        self.tails = Tails()
+        self.lease = Lease(incarnation)
+        self.limits = limits or Limits()
+        self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
+
+    def set_image(self, image: MetadataImage) -> None:
+        """Apply newer metadata."""
+        self.image = image
+        self.may_evict_producers = all(broker.level >= EVICTION_LEVEL for broker in image.brokers.values())
+
+    def incarnation_of(self, broker: int) -> int:
+        """INC(broker) in the metadata applied here; 0 = not registered."""
+        state = self.image.brokers.get(broker)
+        return state.incarnation if state is not None else 0
+
+    def is_fenced(self, broker: int) -> bool:
+        """Is it, in the metadata applied here?"""
+        return broker in self.image.fenced

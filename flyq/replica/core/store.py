@@ -1,0 +1,128 @@
+"""One replica's log with what is under way on its disk: at most one exclusive step, at most one flush.
+
+Both roles use it. Invariants: while `busy`, nothing is appended; a flush that was asked for before a truncation ended
+counts for nothing, whether it is told during the truncation or after it; `own` is what this replica may count of itself
+(L5).
+"""
+
+from __future__ import annotations
+
+from flyq.model.errors import FlyqError
+from flyq.model.ids import PartitionId
+from flyq.replica.core.log_port import ReplicaLog
+from flyq.replica.core.messages import NONE
+from flyq.replica.core.outputs import (
+    ApplyConfig,
+    FlushAll,
+    MarkUnflushed,
+    MoveStart,
+    Now,
+    Outbox,
+    Reset,
+    Roll,
+    SetAside,
+    Step,
+    Sync,
+    Truncate,
+)
+from flyq.storage.flush_policy import FlushPolicy, is_marked_unflushed
+
+FOREVER = float("inf")
+
+
+class Store:
+    """See the module. `out` takes the steps."""
+
+    def __init__(self, partition: PartitionId, log: ReplicaLog, out: Outbox) -> None:
+        self.id = partition
+        self.out = out
+        self.generation = 0
+        self.busy: Step | None = None
+        self.syncing: Sync | None = None
+        self.replace(log)
+
+    def replace(self, log: ReplicaLog) -> None:
+        """Another log, or the first one. B3: it is marked before anything is appended that no flush covers."""
+        self.log = log
+        self.flush = FlushPolicy(log.config, log.flushed_offset)
+        if is_marked_unflushed(self.policy):
+            self.exclusive(MarkUnflushed())
+
+    @property
+    def policy(self) -> str:
+        """The flush policy in force: `group`, `interval` or `os`."""
+        return self.flush.policy
+
+    @property
+    def own(self) -> int:
+        """L5: FLO under `group`, else LEO."""
+        return self.log.flushed_offset if self.policy == "group" else self.log.log_end_offset
+
+    def exclusive(self, step: Step) -> None:
+        """Ask for a step that parks appends until it is done."""
+        assert self.busy is None, f"{step} is asked for while {self.busy} is under way"
+        self.busy = step
+        self.out.steps.append((self.id, step))
+
+    def repeat(self) -> None:
+        """Ask again for the step that is under way: it found the disk full, and can be done in parts."""
+        if self.busy is not None:
+            self.out.steps.append((self.id, self.busy))
+
+    def appended(self, size: int, now: Now) -> None:
+        """The log has grown by `size` bytes."""
+        self.flush.appended(self.log.log_end_offset, size, now.seconds)
+        self.flush_if_due(now)
+
+    def flush_if_due(self, now: Now) -> None:
+        """S2: one flush at a time; what is appended meanwhile shares the next one."""
+        if self.syncing is None and self.busy is None and self.flush.due(now.seconds):
+            self.syncing = Sync(self.generation)
+            self.out.steps.append((self.id, self.syncing))
+
+    def synced(self, step: Sync, end: int) -> bool:
+        """A flush has ended; True if it says something about the log as it is now. Not while a worker cuts it: a
+        checkpoint would claim what is about to go. If there is no room for the cut, the next flush says it again."""
+        self.syncing = None
+        if step.generation != self.generation or isinstance(self.busy, Truncate | Reset):
+            return False
+        self._flushed(end)
+        return True
+
+    def finished(self, step: Step, result: object) -> None:
+        """An exclusive step is done. For what changes the log's end, flushes asked for before are void."""
+        assert step is self.busy, f"{step} is done, {self.busy} is under way"
+        self.busy = None
+        if isinstance(step, Truncate | Reset):
+            self.generation += 1
+            self.flush.truncated(self.log.log_end_offset)
+        elif isinstance(step, SetAside):
+            self.generation += 1
+        elif isinstance(step, ApplyConfig):
+            self.flush.apply_config(step.config)
+        if isinstance(step, ApplyConfig | FlushAll) and isinstance(result, int):
+            self._flushed(result)
+        elif isinstance(step, MoveStart | Roll):
+            self._flushed(self.log.flushed_offset)
+
+    def failed(self, step: Step) -> None:
+        """An exclusive step could not be done, and has changed nothing (a full disk)."""
+        if step is self.busy:
+            self.busy = None
+
+    def _flushed(self, end: int) -> None:
+        self.log.mark_flushed(end)
+        self.flush.flushed(self.log.flushed_offset)
+
+    def next_flush(self) -> float:
+        """When `flush_if_due` may have something to do."""
+        deadline = self.flush.deadline()
+        return FOREVER if deadline is None or self.syncing is not None or self.busy is not None else deadline
+
+    def epoch_of(self, offset: int) -> int:
+        """epoch(offset), `NONE` where it is not known."""
+        return self.log.leader_epochs.epoch_at(offset) if offset >= 0 else NONE
+
+    def fail(self, error: FlyqError) -> None:
+        """The process must end."""
+        self.out.fail(error)

@@ -1,0 +1,110 @@
+"""What leaders have appended last, as it was written: a follower that keeps up is sent it without a read.
+
+Invariants: what a tail gives is what the log holds from that offset on (a leader's log only grows; who changes it
+otherwise empties the tail); all tails of a broker together keep at most `MAX_BYTES` and `MAX_APPENDS`, the newest.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from typing import NamedTuple
+
+from flyq.host.filesystem import Buffer
+from flyq.replica.core.messages import to_keep
+
+MAX_BYTES = 16 * 1024 * 1024
+MAX_APPENDS = 4096
+
+
+class Piece(NamedTuple):
+    """Whole batches of the offsets [start_offset, next_offset)."""
+
+    data: Buffer
+    start_offset: int
+    next_offset: int
+
+
+class Tails:
+    """The bound that the tails of one broker share."""
+
+    def __init__(self, max_bytes: int = MAX_BYTES, max_appends: int = MAX_APPENDS) -> None:
+        self.size = 0
+        self._max_bytes = max_bytes
+        self._max_appends = max_appends
+        self._kept: OrderedDict[tuple[int, int], tuple[Tail, int]] = OrderedDict()
+        self._number = 0
+
+    def new(self) -> Tail:
+        """For one leader."""
+        self._number += 1
+        return Tail(self, self._number)
+
+    def added(self, tail: Tail, start: int, size: int) -> None:
+        """`tail` keeps one more; the oldest give way."""
+        self._kept[tail.number, start] = (tail, size)
+        self.size += size
+        while self.size > self._max_bytes or len(self._kept) > self._max_appends:
+            next(iter(self._kept.values()))[0].drop_first()
+
+    def dropped(self, tail: Tail, start: int) -> None:
+        """`tail` keeps one less."""
+        self.size -= self._kept.pop((tail.number, start))[1]
+
+
+class Tail:
+    """Of one partition in one leader epoch."""
+
+    def __init__(self, tails: Tails, number: int) -> None:
+        self.number = number
+        self._tails = tails
+        self._pieces: deque[Piece] = deque()
+        self._last: Piece | None = None
+
+    def __len__(self) -> int:
+        return len(self._pieces)
+
+    def add(self, data: memoryview, start: int, following: int) -> None:
+        """Appended at `start`."""
+        self._pieces.append(Piece(to_keep(data), start, following))
+        self._tails.added(self, start, len(data))
+
+    def drop_first(self) -> None:
+        """The oldest one goes."""
+        self._tails.dropped(self, self._pieces.popleft().start_offset)
+        self._last = None
+
+    def drop_below(self, offset: int) -> None:
+        """All that lies below is not asked for any more."""
+        while self._pieces and self._pieces[0].next_offset <= offset:
+            self.drop_first()
+
+    def clear(self) -> None:
+        """The log has changed, or is led no more."""
+        while self._pieces:
+            self.drop_first()
+
+    def read(self, offset: int, max_bytes: int) -> Piece | None:
+        """From the batch that begins at `offset` on, about `max_bytes` (at least one append); None when it is not kept.
+        Followers that are equally far get the same buffer."""
+        last = self._last
+        if last is not None and last.start_offset == offset:
+            return last
+        if not self._pieces or offset < self._pieces[0].start_offset:
+            return None
+        found: list[Buffer] = []
+        size, following = 0, -1
+        for data, start, after in self._pieces:
+            if not found:
+                if start > offset:
+                    return None
+                if start < offset:
+                    continue
+            elif size + len(data) > max_bytes:
+                break
+            found.append(data)
+            size += len(data)
+            following = after
+        if not found:
+            return None
+        piece = self._last = Piece(found[0] if len(found) == 1 else b"".join(found), offset, following)
+        return piece

@@ -1,0 +1,262 @@
+"""Drives the replication machines of one broker: sockets, threads and time around the `Fleet`.
+
+Owner: the event loop. After each input its answers and steps are carried out at once; frames wait for the end of the
+loop's pass, so that pushes and acks that come together share one (L3). Nothing here decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, ParamSpec, Protocol, cast
+
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.image.delta import Delta
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.model.errors import FlyqError, FrameTooLarge
+from flyq.model.ids import PartitionId
+from flyq.model.topic_config import TopicConfig
+from flyq.net.eager_future import Prompt
+from flyq.replica.context import ReplicaContext
+from flyq.replica.core.engine import Fleet
+from flyq.replica.core.messages import PeerFrame
+from flyq.replica.core.outputs import Answer, Now, Step, Sync
+from flyq.replica.core.replica import Replica
+from flyq.replica.core.state import Surroundings
+from flyq.replica.metrics import FlushWatch, IsrChanges
+from flyq.replica.step_runner import StepRunner
+from flyq.storage.log.log import Log
+
+P = ParamSpec("P")
+
+_log = logging.getLogger("flyq.replica")
+
+BUSY_TICK_SECONDS = 0.025
+"""While something waits for time to pass: flushes by interval, pushes to be sent again."""
+IDLE_TICK_SECONDS = 0.1
+
+
+class FrameSender(Protocol):
+    """The part of the peer network that carries frames."""
+
+    def send_frame(self, peer: int, frame: PeerFrame) -> bool:
+        """Queue it; False = dropped."""
+        ...
+
+
+class Pending:
+    """Who waits for an `Answer`: it is given to it at once, or to the future that was made for it meanwhile.
+
+    The answer names this as its request, and answers are invisible to the garbage collector: what is handed on must not
+    be kept here too, or both stay for ever."""
+
+    __slots__ = ("answer", "future")
+
+    def __init__(self) -> None:
+        self.answer: Answer | None = None
+        self.future: Prompt[Answer] | None = None
+
+    def settle(self, answer: Answer) -> None:
+        """The answer is there."""
+        future, self.future = self.future, None
+        if future is None:
+            self.answer = answer
+        elif not future.done():
+            if answer.error is None:
+                future.settle(answer)
+            else:
+                future.fail(answer.error)
+
+    def result(self) -> Answer | asyncio.Future[Answer]:
+        """The answer, or a future of it. Raises what the answer says."""
+        answer, self.answer = self.answer, None
+        if answer is None:
+            self.future = Prompt(loop=asyncio.get_running_loop())
+            return self.future
+        error = answer.error
+        if error is None:
+            return answer
+        del answer  # the error's traceback keeps this frame, and the answer keeps the error
+        raise error
+
+
+class ReplicaShell:
+    """See the module. `propose` sends a command on its way without waiting; `on_advanced` hears whose high watermark
+    rose, `on_change` that a step was done (for those who wait for one)."""
+
+    def __init__(
+        self,
+        context: ReplicaContext,
+        around: Surroundings,
+        peers: FrameSender | None,
+        propose: Callable[[Command], None],
+        on_advanced: Callable[[PartitionId], None],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._clock = context.clock
+        self._out = around.out
+        self._peers = peers
+        self._propose = propose
+        self._on_advanced = on_advanced
+        self._on_change = on_change
+        self._loop = asyncio.get_running_loop()
+        self.around = around
+        self.fleet = Fleet(around, self.now())
+        self.runner = StepRunner(context, self._log_of, lambda *done: self._or_end(self._step_done, *done))
+        self.isr_changes = IsrChanges(around.me)
+        self.flushes = FlushWatch()
+        self._scheduled = self._stopped = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._arm()
+
+    def now(self) -> Now:
+        """The time, for the machines."""
+        return Now(self._clock.monotonic(), self._clock.wall_ms())
+
+    def replica(self, partition: PartitionId) -> Replica | None:
+        """This broker's replica."""
+        return self.fleet.replicas.get(partition)
+
+    def _log_of(self, partition: PartitionId) -> Log | None:
+        replica = self.fleet.replicas.get(partition)
+        return None if replica is None else cast(Log, replica.store.log)
+
+    # -- inputs -------------------------------------------------------------------------------------------
+
+    def apply(self, image: MetadataImage, delta: Delta) -> None:
+        """Metadata has changed."""
+        now = self.now()
+        self.isr_changes.moved(delta.moved)
+        self.fleet.apply(image, delta, now)
+        for placed in delta.vanished:
+            self.fleet.remove(placed.partition.id)
+        self.act()
+
+    def add(self, log: Log, state: PartitionState, min_insync: int, config: TopicConfig) -> Replica:
+        """A log is open: its replica begins."""
+        now = self.now()
+        replica = self.fleet.add(log, state, min_insync, now)
+        self.fleet.configure(state.id, config, now)
+        self.act()
+        return replica
+
+    def configure(self, partition: PartitionId, config: TopicConfig) -> None:
+        """A topic's configuration has changed."""
+        self.fleet.configure(partition, config, self.now())
+        self.act()
+
+    def received(self, frame: PeerFrame) -> None:
+        """A frame of a peer."""
+        if not self._stopped:
+            self.fleet.received(frame, self.now())
+            self.act()
+
+    def peer_lost(self, peer: int) -> None:
+        """The link to a peer broke."""
+        if not self._stopped:
+            self.fleet.peer_lost(peer, self.now())
+            self.act()
+
+    def _step_done(self, partition: PartitionId, step: Step, result: Any) -> None:
+        if self._stopped:
+            return
+        if self.flushes and isinstance(step, Sync) and isinstance(result, int):
+            self.flushes.flushed(partition, result)
+        self.fleet.step_done(partition, step, result, self.now())
+        self.act()
+        self._on_change()
+
+    # -- outputs ------------------------------------------------------------------------------------------
+
+    def act(self) -> None:
+        """Carry out what the last input led to; nothing more once the disk has failed (S3)."""
+        out = self._out
+        if self._context.failed:
+            return
+        if out.answers:
+            answers, out.answers = out.answers, []
+            for answer in answers:
+                if answer.request is not None:
+                    answer.request.settle(answer)
+        if out.steps:
+            steps, out.steps = out.steps, []
+            for partition, step in steps:
+                self.runner.start(partition, step)
+        if not self._scheduled and out:
+            self._scheduled = True
+            self._loop.call_soon(self._or_end, self._end_of_pass)
+
+    def _end_of_pass(self) -> None:
+        self._scheduled = False
+        if self._context.failed:
+            return
+        outputs = self.fleet.take(self.now())
+        if outputs.fatal is not None:
+            self._context.on_fatal(outputs.fatal)
+            return
+        for peer, frame in outputs.frames:
+            self._send(peer, frame)
+        for command in outputs.commands:
+            self._propose(command)
+        for answer in outputs.answers:
+            if answer.request is not None:
+                answer.request.settle(answer)
+        for partition, step in outputs.steps:
+            self.runner.start(partition, step)
+        for partition in outputs.advanced:
+            self._on_advanced(partition)
+
+    def _send(self, peer: int, frame: PeerFrame) -> None:
+        """A frame that cannot be sent concerns nobody but its partitions."""
+        try:
+            if self._peers is not None:
+                self._peers.send_frame(peer, frame)
+        except FrameTooLarge as error:
+            _log.error("broker %d is not sent %d pushes: %s", peer, len(frame.pushes), error.message)
+
+    def _or_end(self, part: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+        """Do a part of the work that nobody waits for. Left half done it would miss steps and heartbeats for good: then
+        the broker ends with its reason, and others lead."""
+        try:
+            part(*args, **kwargs)
+        except Exception as error:
+            if self._stopped:
+                return  # the logs may be closed
+            if not isinstance(error, FlyqError):
+                _log.exception("replication")
+                error = FlyqError(f"replication met {type(error).__name__}: {error}")
+            self._context.on_fatal(error)
+
+    # -- time ---------------------------------------------------------------------------------------------
+
+    def _arm(self) -> None:
+        busy = not self.fleet.at_rest
+        self._timer = self._loop.call_later(BUSY_TICK_SECONDS if busy else IDLE_TICK_SECONDS, self._tick)
+
+    def _tick(self) -> None:
+        self._or_end(self._pass_time)
+        self._arm()
+
+    def _pass_time(self) -> None:
+        self.fleet.tick(self.now())
+        self.act()
+        if not self._scheduled:
+            self._end_of_pass()  # heartbeats
+
+    # -- the end ------------------------------------------------------------------------------------------
+
+    async def stop(self, error: FlyqError) -> None:
+        """No more inputs; everybody who waits is answered with `error`; returns when no step runs."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        await self.runner.stop()
+        for replica in self.fleet.replicas.values():
+            if replica.role is not None:
+                replica.role.end()
+        answers, self._out.answers = self._out.answers, []
+        for answer in answers:
+            if answer.request is not None:
+                answer.request.settle(Answer(answer.request, error=error) if answer.error is not None else answer)

@@ -1,0 +1,1 @@
+"""Broker registration, sessions and preferred leader election."""

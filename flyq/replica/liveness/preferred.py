@@ -1,0 +1,48 @@
+"""M8: leadership goes back to the first replicas, so that a cluster that lost and regained a broker is spread again.
+
+Run by the Raft leader. Pure: it looks at images over time.
+"""
+
+from __future__ import annotations
+
+from flyq.metadata.commands.commands import ElectPreferred, LedPartition
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.model.ids import PartitionId
+
+SETTLED_SECONDS = 300.0
+"""A first replica leads again when it could have for that long: a broker that comes and goes does not take it along."""
+LOOK_SECONDS = 10.0
+MAX_AT_ONCE = 100
+"""Elections of one command: leadership moves in portions."""
+
+
+class Preferred:
+    """Which partitions are led by another than their first replica, and since when they need not be."""
+
+    def __init__(self, *, settled_seconds: float = SETTLED_SECONDS) -> None:
+        self._settled = settled_seconds
+        self._since: dict[PartitionId, float] = {}
+        self._next = float("-inf")
+
+    def tick(self, image: MetadataImage, now: float) -> ElectPreferred | None:
+        """The elections that are due."""
+        if now < self._next:
+            return None
+        self._next = now + min(LOOK_SECONDS, self._settled)
+        movable = {
+            state.id: state
+            for topic in image.topics_by_id.values()
+            for state in topic.partitions
+            if may_move(image, state)
+        }
+        self._since = {partition: self._since.get(partition, now) for partition in movable}
+        due = [p for p, since in sorted(self._since.items()) if now - since >= self._settled][:MAX_AT_ONCE]
+        if not due:
+            return None
+        return ElectPreferred([LedPartition(*partition, movable[partition].leader_epoch) for partition in due])
+
+
+def may_move(image: MetadataImage, state: PartitionState) -> bool:
+    """Could the first replica lead, and does another one?"""
+    first = state.replicas[0]
+    return state.leader is not None and state.leader != first and first in state.isr and first not in image.fenced

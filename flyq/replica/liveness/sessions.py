@@ -1,0 +1,99 @@
+"""B5: the Raft leader judges which brokers live, by their heartbeats, and proposes Fence and Unfence (M2).
+
+A wrong judgement costs availability, never safety. A judge that was late itself (its process was stopped, its loop was
+busy) extends every session by as much: what did not reach it in that time says nothing of the sender. Its caller reads
+what has arrived before it lets it judge.
+"""
+
+from __future__ import annotations
+
+from flyq.metadata.commands.commands import Command, FenceBroker, UnfenceBroker
+from flyq.metadata.image.image import BrokerState, MetadataImage
+from flyq.replica.core.lease import Beat
+
+SESSION_SECONDS = 1.5
+REFUSED_SECONDS = 0.3
+"""A reset connection and refused reconnects for that long show that no process is there."""
+TICK_SECONDS = 0.1
+AGAIN_SECONDS = 0.5
+"""A proposal that metadata does not show yet is repeated after that."""
+
+
+class _Session:
+    """What is known of one broker. `until`: its session ends then."""
+
+    __slots__ = ("applied_index", "incarnation", "proposed_at", "refused_at", "registered", "until")
+
+    def __init__(self, until: float) -> None:
+        self.until = until
+        self.incarnation = 0
+        self.registered: int | None = None
+        """The incarnation that metadata showed when it was judged last."""
+        self.applied_index = 0
+        self.refused_at: float | None = None
+        self.proposed_at = float("-inf")
+
+
+class Sessions:
+    """The judge; one for each time that this node leads Raft. It waits one session before it fences anybody, but for
+    those whose process is shown to be gone. Times are seconds."""
+
+    def __init__(self, me: int, now: float) -> None:
+        self._me = me
+        self._began = now
+        self._next = now + TICK_SECONDS
+        self._sessions: dict[int, _Session] = {}
+        self._fenced_at: dict[int, int] = {}
+
+    def heard(self, broker: int, beat: Beat, now: float) -> None:
+        """A heartbeat has come. It may belong to a life that metadata does not show yet, or no longer."""
+        session = self._session(broker)
+        if beat.incarnation < session.incarnation:
+            return
+        session.incarnation, session.applied_index = beat.incarnation, beat.applied_index
+        session.until, session.refused_at = now + SESSION_SECONDS, None
+
+    def refused(self, broker: int, now: float) -> None:
+        """Its connection was reset and it takes no new one."""
+        session = self._session(broker)
+        if session.refused_at is None:
+            session.refused_at = now
+
+    def _session(self, broker: int) -> _Session:
+        session = self._sessions.get(broker)
+        if session is None:
+            session = self._sessions[broker] = _Session(self._began + SESSION_SECONDS)
+        return session
+
+    def tick(self, image: MetadataImage, now: float) -> list[Command]:
+        """Judge; call it every `TICK_SECONDS`."""
+        late = max(0.0, now - self._next)
+        self._next = now + TICK_SECONDS
+        commands: list[Command] = []
+        for broker in image.brokers.values():
+            session = self._session(broker.broker_id)
+            session.until += late
+            if session.refused_at is not None:
+                session.refused_at += late
+            if session.registered not in (None, broker.incarnation):
+                # a new life has just registered, through Raft: it is there, and its first heartbeat is on its way
+                session.until, session.refused_at = max(session.until, now + SESSION_SECONDS), None
+            session.registered = broker.incarnation
+            command = self._judge(image, broker, session, now)
+            if command is not None and now - session.proposed_at >= AGAIN_SECONDS:
+                session.proposed_at = now
+                commands.append(command)
+        return commands
+
+    def _judge(self, image: MetadataImage, broker: BrokerState, session: _Session, now: float) -> Command | None:
+        gone = session.refused_at is not None and now - session.refused_at >= REFUSED_SECONDS
+        silent = now > session.until or gone
+        if not broker.fenced:
+            self._fenced_at.pop(broker.broker_id, None)
+            if silent and broker.broker_id != self._me:
+                return FenceBroker(broker.broker_id, broker.incarnation)
+            return None
+        fenced_at = self._fenced_at.setdefault(broker.broker_id, image.index)
+        if silent or session.incarnation != broker.incarnation or session.applied_index < fenced_at:
+            return None
+        return UnfenceBroker(broker.broker_id, broker.incarnation)

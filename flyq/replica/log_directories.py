@@ -1,0 +1,179 @@
+"""Folders of partitions come and go as metadata says: work for the disk, one change after the other, tried again where
+there was no room.
+
+A topic that is created, deleted and created again never meets itself: the caller makes changes in the order of the
+metadata.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+
+from flyq.model.errors import (
+    CorruptLog,
+    CorruptState,
+    FlyqError,
+    ForeignFolder,
+    PartitionOffline,
+    StorageFailed,
+    StorageFull,
+)
+from flyq.model.ids import PartitionId
+from flyq.model.topic_config import TopicConfig
+from flyq.replica.context import ReplicaContext
+from flyq.storage.files.failures import is_disk_failure
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.flush_policy import is_marked_unflushed
+from flyq.storage.log.log import Log
+
+_log = logging.getLogger("flyq.replica")
+
+NOTHING_WHOLE = (CorruptLog, CorruptState, ForeignFolder, PartitionOffline)
+Wanted = Sequence[tuple[PartitionIdentity, TopicConfig]]
+
+
+def halves(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Sequence[PartitionId]]:
+    """Split a batch that failed, so that one bad directory does not affect the other partitions."""
+    middle = len(partitions) // 2
+    return partitions[:middle], partitions[middle:]
+
+
+class Folders:
+    """The partition directories of one broker. Only a disk failure is fatal; other errors are reported and retried."""
+
+    def __init__(self, context: ReplicaContext) -> None:
+        self._context = context
+        self._to_remove: dict[PartitionId, str] = {}
+        """Partitions whose removal failed, with the reason."""
+        self._purge_error = ""
+        self.quarantined: list[str] = []
+
+    @property
+    def removal_errors(self) -> list[str]:
+        """Why directories of deleted partitions are still on disk."""
+        return list(dict.fromkeys(filter(None, (*self._to_remove.values(), self._purge_error))))
+
+    def _failed(self, error: FlyqError) -> FlyqError:
+        """Stop the broker if the disk has failed. Return the error to report for the partition."""
+        if is_disk_failure(error):
+            self._context.on_fatal(error)
+        elif isinstance(error.__cause__, OSError) and not isinstance(error, StorageFull):
+            return PartitionOffline(str(error.__cause__))
+        return error
+
+    async def _attempt(self, job: Callable[[], None]) -> FlyqError | None:
+        """Run `job` and return its error, if any. Raises `StorageFailed` if the disk has failed."""
+        try:
+            await self._context.run(job)
+        except FlyqError as error:
+            if is_disk_failure(error):
+                raise
+            return self._failed(error)
+        return None
+
+    async def create(self, wanted: Wanted) -> Mapping[PartitionId, Log] | FlyqError:
+        """New, empty logs; all or none. The error says why none."""
+        logs = self._context.logs
+        try:
+            made = await self._context.run(logs.create_many, wanted)
+            created = {log.identity.partition_id: log for log in made}
+            await self.mark_unflushed(created)
+        except FlyqError as error:
+            return self._failed(error)
+        return created
+
+    async def mark_unflushed(self, opened: Mapping[PartitionId, Log]) -> None:
+        """B3: before any append under `interval` or `os`; one write for all of them."""
+        marked = [p for p, log in opened.items() if is_marked_unflushed(log.config.flush_policy)]
+        if marked:
+            await self._context.run(self._context.logs.mark_unflushed, marked)
+
+    async def unmark_flushed(self, opened: Mapping[PartitionId, Log]) -> None:
+        """B3: logs that were left under `interval` or `os` and are under `group` now: flushed, then struck."""
+        listed = self._context.logs.life.unflushed.partitions
+        stale = [p for p, log in opened.items() if p in listed and not is_marked_unflushed(log.config.flush_policy)]
+        for partition in stale:
+            await self._context.run(opened[partition].sync)
+        if stale:
+            await self._context.run(self._context.logs.unmark_unflushed, stale)
+
+    async def remove(self, partitions: Sequence[PartitionId]) -> None:
+        """Delete directories; `retry` handles those that cannot be deleted now. Raises `StorageFailed`."""
+        if not partitions:
+            return
+        try:
+            await self._context.run_freeing(partial(self._context.logs.remove, *partitions), self._context.run)
+        except FlyqError as error:
+            if is_disk_failure(error):
+                raise
+            if len(partitions) > 1 and not isinstance(error, StorageFull):
+                for half in halves(partitions):
+                    await self.remove(half)
+                return
+            reason = f"partition {partitions[0]}: {self._failed(error).message}"
+            if partitions[0] not in self._to_remove:
+                _log.warning("cannot delete %s", reason)
+            self._to_remove.update(dict.fromkeys(partitions, reason))
+        else:
+            self.cancel_removal(partitions)
+
+    def cancel_removal(self, partitions: Iterable[PartitionId]) -> None:
+        """Stop retrying the removal of these partitions."""
+        for partition in partitions:
+            self._to_remove.pop(partition, None)
+
+    async def purge(self) -> None:
+        """Finish deletions that an earlier process began. Raises `StorageFailed`."""
+        error = await self._attempt(self._context.logs.purge)
+        self._purge_error = error.message if error else ""
+
+    async def quarantine(self, partitions: Iterable[PartitionId]) -> None:
+        """Move directories to `quarantine/` and refresh `quarantined`. Raises `StorageFailed`."""
+        logs = self._context.logs
+        if error := await self._attempt(partial(logs.quarantine, *partitions)):
+            _log.warning("cannot move partition directories to quarantine/: %s", error.message)
+        try:
+            self.quarantined = await self._context.run(logs.quarantined)
+        except OSError as unreadable:
+            self.quarantined = [str(unreadable)]
+
+    async def retry(self) -> None:
+        """Retry what has failed, and notice when an operator has emptied `quarantine/`. Raises `StorageFailed`."""
+        await self.remove(list(self._to_remove))
+        if self._purge_error:
+            await self.purge()
+        if self.quarantined:
+            await self.quarantine(())
+
+    async def record_creation_times(self, created_ms: Mapping[int, int]) -> None:
+        """See `LogManager.record_creation_times`. After an error, the next start retries. Raises `StorageFailed`."""
+        if error := await self._attempt(partial(self._context.logs.record_creation_times, created_ms)):
+            _log.warning("cannot update partition.meta: %s", error.message)
+
+    async def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log | FlyqError:
+        """M5: what is whole of a damaged copy. An error of `NOTHING_WHOLE`: there is none; any other one: it has
+        to be asked for again."""
+        try:
+            log = await self._context.run(self._context.logs.accept_loss, partition, topic, config)
+            await self.mark_unflushed({partition: log})
+        except StorageFailed as error:
+            self._context.on_fatal(error)
+            return error
+        except FlyqError as error:
+            _log.error("the damaged copy of partition %s cannot be served: %s", partition, error.message)
+            return error
+        _log.warning("partition %s is served up to offset %d, where its damage began", partition, log.log_end_offset)
+        return log
+
+    async def set_aside(self, partition: PartitionId) -> bool:
+        """S4: a damaged copy that nobody counts on; False when that must be tried again."""
+        try:
+            moved_to = await self._context.run(self._context.logs.set_aside, partition)
+        except FlyqError as error:
+            _log.warning("partition %s cannot be set aside yet: %s", partition, self._failed(error).message)
+            return False
+        self._context.damaged_copies += 1
+        _log.warning("the damaged copy of partition %s lies in %s; it is fetched anew", partition, moved_to)
+        return True

@@ -1,0 +1,1 @@
+"""Background retention, compaction, indexing and scrubbing."""

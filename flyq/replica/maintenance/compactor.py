@@ -1,0 +1,306 @@
+"""Compacts the logs of a broker in the background (S8): one pass at a time, in a thread of its own, with a bandwidth.
+
+What is to be compacted is the strategy's choice (`storage.compaction_choice`); the dirtiest log comes first, before it
+those that somebody has asked for (`run`).
+A pass reads and writes beside everything else; only putting a segment in place parks appends, for a few renames.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import threading
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple, ParamSpec, TypeVar
+
+from flyq.model.errors import BrokerShuttingDown, CorruptLog, FlyqError, LogClosed, StorageFailed
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MIB
+from flyq.model.units import format_size
+from flyq.replica.context import ReplicaContext
+from flyq.replica.core.throttle import Throttle
+from flyq.replica.maintenance.compaction_history import CompactionHistory, Pass
+from flyq.replica.partition import Partition
+from flyq.storage.compaction.backlog import Outlook
+from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassReport
+from flyq.storage.compaction.key_map import SALT_SIZE
+from flyq.storage.compaction.strategy import segments_on_demand, segments_to_compact
+from flyq.storage.log.log import Log
+
+P = ParamSpec("P")
+T = TypeVar("T")
+AGAIN_SECONDS = 60.0
+"""A log whose compaction failed is left alone for that long: the disk was full, say."""
+SLICE_SECONDS = 0.002
+"""A pass works that long and rests as long: less than what the interpreter lets a thread go on (5 ms) while the event
+loop waits for its turn. A loop that sleeps for 1 ms came round every 6.7 ms beside a pass, with this every 2.6."""
+LONGEST_REST_SECONDS = 0.05
+"""One large batch is no reason for a long rest, nor is a machine that slept."""
+
+_CHANGED = "the log was changed, closed, or had no room meanwhile: it is as it was, the next round begins again"
+
+_log = logging.getLogger("flyq.replica")
+
+
+class CompactionSettings(NamedTuple):
+    """`bytes_per_second` bounds what passes read and write together, 0 = no bound; `memory` the table of keys of the
+    one that runs: with more keys in a log's dirty part than fit, at 21 bytes each, there are several passes."""
+
+    bytes_per_second: int = 64 * MIB
+    memory: int = 128 * MIB
+
+
+DEFAULTS = CompactionSettings()
+
+
+class _Wanted(NamedTuple):
+    ratio: float
+    partition: Partition
+    segments: int
+    ended: int
+    """Attempts at this log when it was looked at."""
+
+
+class Running(NamedTuple):
+    """The pass that is under way; `began` is the monotonic clock's time."""
+
+    partition_id: PartitionId
+    report: PassReport
+    began: float
+
+
+class Compactor:
+    """`consider` after every round of housekeeping; `stop` before logs are closed. One owner: the event loop."""
+
+    def __init__(self, context: ReplicaContext, settings: CompactionSettings) -> None:
+        self.passes = 0
+        """So many were finished."""
+        self.history = CompactionHistory()
+        self.running: Running | None = None
+        self._context = context
+        self._settings = settings
+        self._throttle = Throttle(settings.bytes_per_second or None)
+        self._loop = asyncio.get_running_loop()
+        self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-compact")
+        self._task: asyncio.Task[None] | None = None
+        self._not_before: dict[PartitionId, float] = {}
+        self._planned: set[PartitionId] = set()
+        self._asked: dict[PartitionId, Partition] = {}
+        self._attempted: PartitionId | None = None
+        self._stopping = threading.Event()
+
+    # -- rounds -------------------------------------------------------------------------------------------
+
+    @property
+    def settings(self) -> CompactionSettings:
+        """The bounds of all passes."""
+        return self._settings
+
+    async def outlooks(self, partitions: Sequence[Partition]) -> list[Outlook | FlyqError]:
+        """What a pass could do now in each of these logs, or why that cannot be said."""
+        now_ms = self._context.clock.wall_ms()
+
+        def look() -> list[Outlook | FlyqError]:
+            return [_outlook(partition.log, now_ms) for partition in partitions]
+
+        return await self._context.run(look)
+
+    def is_queued(self, partition_id: PartitionId) -> bool:
+        """Will it have its turn in the round that goes on now?"""
+        return partition_id in self._asked or partition_id in self._planned or partition_id == self._attempted
+
+    def retry_seconds(self, partition_id: PartitionId) -> float:
+        """How long a log is left alone yet, because its compaction failed; 0.0 = it is not."""
+        return max(0.0, self._not_before.get(partition_id, 0.0) - self._loop.time())
+
+    def seconds_since(self, began: float) -> float:
+        """By the clock of `Running.began`."""
+        return self._context.clock.monotonic() - began
+
+    def bandwidth_is_used_up(self) -> bool:
+        """Do passes wait now because they have read and written as much as they may?"""
+        return self._throttle.is_dry(self._context.clock.monotonic())
+
+    def run(self, partition: Partition) -> int:
+        """Compact a log now, all that may be, whatever its strategy says; within the bandwidth, before those that
+        nobody asked for. The number of attempts at it (`history`) once it is done. Raises `BrokerShuttingDown`."""
+        if self._stopping.is_set():
+            raise BrokerShuttingDown
+        self._asked[partition.id] = partition
+        if self._task is None or self._task.done():
+            self._task = self._loop.create_task(self._round(()), name="flyq-compaction")
+        return self.history.of(partition.id).ended + 1 + (self._attempted == partition.id)
+
+    def consider(self, partitions: Collection[Partition]) -> None:
+        """Look for what is to be compacted, unless that is being done."""
+        self.history.keep({partition.id for partition in partitions})
+        if self._stopping.is_set() or (self._task is not None and not self._task.done()):
+            return
+        now = self._loop.time()
+        self._not_before = {p: at for p, at in self._not_before.items() if at > now}
+        found = [
+            partition
+            for partition in partitions
+            if partition.config.compacts and len(partition.log.segments) > 1 and partition.id not in self._not_before
+        ]
+        if found:
+            self._task = self._loop.create_task(self._round(found), name="flyq-compaction")
+
+    async def idle(self) -> None:
+        """Return when no round is under way."""
+        if self._task is not None:
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def stop(self) -> None:
+        """Leave what is under way where it is: nothing of it is part of a log yet."""
+        self._stopping.set()
+        if self._task is not None:
+            self._task.cancel()
+        await self.idle()
+        await asyncio.to_thread(self._pool.shutdown)
+
+    async def _round(self, partitions: Iterable[Partition]) -> None:
+        await self._do_asked()
+        wanted: list[_Wanted] = []
+        for partition in partitions:
+            ended = self.history.of(partition.id).ended
+            ratio, segments = await self._guarded(partition, self._look(partition)) or (0.0, 0)
+            if segments:
+                wanted.append(_Wanted(ratio, partition, segments, ended))
+        self._planned = {one.partition.id for one in wanted}
+        try:
+            for _, partition, segments, ended in sorted(wanted, key=lambda w: -w.ratio):
+                await self._do_asked()
+                self._planned.discard(partition.id)
+                if ended == self.history.of(partition.id).ended:  # else somebody's wish came first
+                    await self._attempt(partition, self._compact(partition, segments))
+            await self._do_asked()
+        finally:
+            self._planned = set()
+
+    async def _do_asked(self) -> None:
+        while self._asked:
+            partition = self._asked.pop(next(iter(self._asked)))
+            await self._attempt(partition, self._on_demand(partition))
+
+    async def _attempt(self, partition: Partition, work: Awaitable[None]) -> None:
+        """It counts one more in the log's history, whatever comes of it."""
+        self._attempted = partition.id
+        try:
+            await self._guarded(partition, work)
+        finally:
+            self._attempted = self.running = None
+
+    async def _on_demand(self, partition: Partition) -> None:
+        view = await self._run(partition.log.compaction_view, self._context.clock.wall_ms())
+        if segments := segments_on_demand(view) if partition.config.compacts else 0:
+            await self._compact(partition, segments)
+        else:
+            self.history.nothing_to_do(partition.id)
+
+    async def _guarded(self, partition: Partition, work: Awaitable[T]) -> T | None:
+        """What goes wrong with one log concerns no other; None then."""
+        name = f"{partition.topic}-{partition.id.partition}"
+        try:
+            return await work
+        except (Abandoned, LogClosed):
+            self._failed(partition, _CHANGED)
+            return None
+        except StorageFailed as error:
+            self._context.on_fatal(error)
+            reason = error.message
+        except CorruptLog as error:
+            partition.met_damage(error)
+            reason = error.message
+        except FlyqError as error:
+            _log.warning("compaction of %s: %s", name, error.message)
+            reason = error.message
+        except Exception as error:
+            _log.exception("compaction of %s", name)
+            reason = repr(error)
+        self._failed(partition, reason)
+        self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
+        return None
+
+    def _failed(self, partition: Partition, reason: str) -> None:
+        self.history.failed(partition.id, reason, self._context.clock.wall_ms())
+
+    async def _run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
+
+    # -- one log ------------------------------------------------------------------------------------------
+
+    async def _look(self, partition: Partition) -> tuple[float, int]:
+        """How dirty a log is, and how many of its segments to compact now."""
+        log, now_ms = partition.log, self._context.clock.wall_ms()
+        view = await self._run(log.compaction_view, now_ms)
+        return view.dirty_ratio, segments_to_compact(view, log.config, now_ms)
+
+    async def _compact(self, partition: Partition, segments: int) -> None:
+        log, clock = partition.log, self._context.clock
+        began = clock.monotonic()
+        done = await self._run(
+            log.begin_compaction,
+            segments,
+            clock.wall_ms(),
+            budget=self._settings.memory,
+            salt=secrets.token_bytes(SALT_SIZE),
+            pace=self._pace(log),
+        )
+        self.running = Running(partition.id, done.report, began)
+        await self._run(done.learn)
+        rewritten = done.rewrite()
+        while (prepared := await self._run(next, rewritten, None)) is not None:
+            if not await partition.swap(prepared):
+                raise Abandoned
+        await self._run(log.compacted, done, clock.wall_ms())
+        self.passes += 1
+        seconds = clock.monotonic() - began
+        self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, done.report))
+        _tell(partition, done, seconds)
+
+    def _pace(self, log: Log) -> Callable[[int], None]:
+        """Called in the pass's thread for everything that it has read or written."""
+        clock, throttle, stopping = self._context.clock, self._throttle, self._stopping
+        rested = clock.monotonic()
+
+        def pace(size: int) -> None:
+            nonlocal rested
+            if stopping.is_set() or log.closed:
+                raise Abandoned
+            now = clock.monotonic()
+            rest = min(now - rested, LONGEST_REST_SECONDS)
+            wait = max(throttle.wait_until(now) - now, rest if rest >= SLICE_SECONDS else 0.0)
+            throttle.take(size)
+            if wait > 0:
+                if stopping.wait(wait):
+                    raise Abandoned
+                rested = clock.monotonic()
+
+        return pace
+
+
+def _outlook(log: Log, now_ms: int) -> Outlook | FlyqError:
+    try:
+        return log.compaction_outlook(now_ms)
+    except FlyqError as error:
+        return error
+
+
+def _tell(partition: Partition, done: CompactionPass, seconds: float) -> None:
+    report: PassReport = done.report
+    _log.info(
+        "compacted %s-%d up to offset %d: %d of %d records stay, %d segments of %s became %d of %s, in %.1f s",
+        partition.topic,
+        partition.id.partition,
+        done.below,
+        report.records_after,
+        report.records_before,
+        report.segments_before,
+        format_size(report.size_before),
+        report.segments_after,
+        format_size(report.size_after),
+        seconds,
+    )

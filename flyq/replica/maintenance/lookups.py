@@ -1,0 +1,149 @@
+"""The secondary indexes of a broker's partitions, and look-ups in them: a few at a time, in threads of their own, with
+rests, so that the event loop and the log's workers do not wait for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
+from typing import TypeVar
+
+from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, StorageFailed
+from flyq.model.ids import PartitionId
+from flyq.model.index_fields import IndexField
+from flyq.replica.core.throttle import Throttle
+from flyq.secondary.checking import check_field
+from flyq.secondary.partition_index import PartitionIndex
+from flyq.secondary.search import Found, Query, search
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.log_types import IndexGap
+from flyq.storage.log.log import Log
+
+LOOKUP_SECONDS = 2.0
+"""One look-up reads no longer; its answer says where to go on."""
+AT_ONCE = 2
+MOST_WAITING = 64
+"""Look-ups that wait for a thread; further ones are told to come back."""
+MAPPED_FILES = 256
+"""Index files that stay mapped."""
+SLICE_SECONDS = 0.002
+"""Work that long, then rest: less than what the interpreter lets a thread go on while the event loop waits."""
+LONGEST_REST_SECONDS = 0.05
+CHECK_SECONDS = 5.0
+"""One answer about what is wrong takes about that long."""
+
+
+T = TypeVar("T")
+
+
+class Stopped(Exception):
+    """The broker stops, or the log is closed: leave the work where it is."""
+
+
+class Pace:
+    """Called in a worker thread with the bytes that it has read or written: lets it rest `rest` times as long as it has
+    worked, and waits for the `throttle` if there is one. Raises `Stopped`."""
+
+    def __init__(
+        self, clock: Clock, log: Log, stopping: threading.Event, throttle: Throttle | None = None, rest: float = 1.0
+    ) -> None:
+        self._rest = rest
+        self._clock = clock
+        self._log = log
+        self._stopping = stopping
+        self._throttle = throttle
+        self._rested = clock.monotonic()
+
+    def __call__(self, size: int) -> None:
+        if self._stopping.is_set() or self._log.closed:
+            raise Stopped
+        now = self._clock.monotonic()
+        worked = min(now - self._rested, LONGEST_REST_SECONDS)
+        wait = worked * self._rest if worked >= SLICE_SECONDS else 0.0
+        if self._throttle is not None:
+            wait = max(wait, self._throttle.wait_until(now) - now)
+            self._throttle.take(size)
+        if wait > 0:
+            if self._stopping.wait(wait):
+                raise Stopped
+            self._rested = self._clock.monotonic()
+
+
+class Lookups:
+    """`index_of` is for the one who builds; `look_up` for everybody. One owner: the event loop."""
+
+    def __init__(self, fs: FileSystem, clock: Clock) -> None:
+        self.indexes: dict[PartitionId, PartitionIndex] = {}
+        self.stopping = threading.Event()
+        self._fs = fs
+        self._clock = clock
+        self._cache = FileCache(MAPPED_FILES)
+        self._loop = asyncio.get_running_loop()
+        self._pool = ThreadPoolExecutor(max_workers=AT_ONCE, thread_name_prefix="flyq-lookup")
+        self._checker = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index-check")
+        self._under_way = 0
+
+    def index_of(self, log: Log) -> PartitionIndex:
+        """The index of a log; of another log than before, a new one."""
+        partition = log.identity.partition_id
+        known = self.indexes.get(partition)
+        if known is None or known.log is not log:
+            known = self.indexes[partition] = PartitionIndex(self._fs, log, self._cache, self._clock)
+        return known
+
+    def keep_only(self, partitions: set[PartitionId]) -> None:
+        """Forget the others: they are not served any more."""
+        for gone in self.indexes.keys() - partitions:
+            del self.indexes[gone]
+
+    @property
+    def memory(self) -> int:
+        """Bytes of all parts in memory."""
+        return sum(index.memory for index in list(self.indexes.values()))
+
+    async def look_up(self, log: Log, query: Query) -> Found:
+        """See `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
+        if self._under_way >= MOST_WAITING + AT_ONCE:
+            raise BrokerBusy(f"{self._under_way} look-ups are under way here; retry with backoff")
+        index = self.index_of(log)
+        self._under_way += 1
+        try:
+            return await self._run(self._pool, LOOKUP_SECONDS, log, lambda *pace: search(index, query, *pace))
+        finally:
+            self._under_way -= 1
+
+    async def verify(self, log: Log, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
+        """See `check_field`. Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
+        index = self.index_of(log)
+        return await self._run(
+            self._checker, CHECK_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
+        )
+
+    async def _run(self, pool: Executor, seconds: float, log: Log, work: Callable[[Pace, Callable[[], bool]], T]) -> T:
+        """In a thread, with rests, for so many seconds at most."""
+        clock = self._clock
+
+        def paced() -> T:
+            deadline = clock.monotonic() + seconds
+            return work(Pace(clock, log, self.stopping), lambda: clock.monotonic() >= deadline)
+
+        if self.stopping.is_set():
+            raise BrokerShuttingDown
+        try:
+            return await self._loop.run_in_executor(pool, paced)
+        except Stopped:
+            if self.stopping.is_set():
+                raise BrokerShuttingDown from None
+            raise LogClosed(f"the log of {log.identity.topic_partition} is closed") from None
+        except OSError as error:
+            raise StorageFailed(f"reading an index of {log.identity.topic_partition} failed: {error}") from error
+
+    async def stop(self) -> None:
+        """Leave what is under way; before logs are closed."""
+        self.stopping.set()
+        await asyncio.to_thread(self._pool.shutdown)
+        await asyncio.to_thread(self._checker.shutdown)

@@ -1,0 +1,164 @@
+"""Reads every sealed segment of a broker's partitions once in an interval (S5): damage in a copy that nobody reads is
+found while others still have what it held.
+
+One segment at a time, in a thread of its own, with a bandwidth and long rests. What it finds goes the way of damage
+that a read has met.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple, ParamSpec, TypeVar
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptLog, CorruptState, FlyqError, LogClosed, StorageFailed
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MIB
+from flyq.replica.context import ReplicaContext
+from flyq.replica.core.throttle import Throttle
+from flyq.replica.maintenance.lookups import Pace, Stopped
+from flyq.replica.partition import Partition
+from flyq.storage.datadir.scrub_times import ScrubTimes, SealedSegment, due, read_scrub_times, write_scrub_times
+from flyq.storage.log.log import Log
+from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
+
+P = ParamSpec("P")
+T = TypeVar("T")
+ROUND_SECONDS = 60.0
+"""How often it is looked for what is due, and written down what was verified: a crash repeats no more."""
+REST = 4.0
+"""Times as long as it has worked: everything else comes first."""
+
+_log = logging.getLogger("flyq.replica")
+
+
+class ScrubSettings(NamedTuple):
+    """`interval_ms` 0 = never; `bytes_per_second` 0 = no bound."""
+
+    interval_ms: int = 7 * 24 * 3_600_000
+    bytes_per_second: int = 16 * MIB
+
+
+SCRUB_DEFAULTS = ScrubSettings()
+
+
+class Scrubber:
+    """`run` is a task from when partitions are served until it is cancelled, before logs are closed."""
+
+    def __init__(self, context: ReplicaContext, fs: FileSystem, settings: ScrubSettings) -> None:
+        self.read_bytes = 0
+        """Since the start (for metrics)."""
+        self._context = context
+        self._fs = fs
+        self._settings = settings
+        self._throttle = Throttle(settings.bytes_per_second or None, burst=MIB)
+        self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-scrub")
+        self._stopping = threading.Event()
+        self._times: dict[SealedSegment, int] | None = None
+
+    def oldest_seconds(self) -> float:
+        """Since the segment that has waited longest was verified or written; 0.0 = there is none."""
+        now_ms = self._context.clock.wall_ms()
+        return max(0, now_ms - min((self._times or {}).values(), default=now_ms)) / 1000
+
+    async def run(self, partitions: Callable[[], Iterable[Partition]]) -> None:
+        """Scrub these, until cancelled."""
+        if not self._settings.interval_ms:
+            return
+        pause = min(ROUND_SECONDS, self._settings.interval_ms / 1000)
+        try:
+            while True:
+                try:
+                    worked = await self.round(partitions())
+                except Exception:
+                    _log.exception("scrub")
+                    worked = 0
+                if not worked:
+                    await asyncio.sleep(pause)
+        finally:
+            self._stopping.set()
+            await asyncio.to_thread(self._pool.shutdown)
+
+    async def round(self, partitions: Iterable[Partition]) -> int:
+        """Verify what is due, for about a minute; returns how many segments were. Copies that are known to be damaged
+        wait: to be fetched anew, or, an only copy, for an operator."""
+        served = {partition.id: partition for partition in partitions if not partition.damage}
+        clock, verified = self._context.clock, 0
+        until = clock.monotonic() + ROUND_SECONDS
+        logs = {partition_id: partition.log for partition_id, partition in served.items()}
+        self._times = times = await self._in_thread(self._look, logs)
+        for segment in await self._in_thread(due, times, clock.wall_ms(), self._settings.interval_ms):
+            partition = served[segment.partition_id]
+            if not partition.damage and await self._verify(partition, segment):
+                times[segment] = clock.wall_ms()
+                verified += 1
+            if clock.monotonic() >= until:
+                break
+        if verified:
+            await self._in_thread(self._save, times)
+        return verified
+
+    async def _in_thread(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._pool, lambda: job(*args, **kwargs))
+
+    async def _verify(self, partition: Partition, segment: SealedSegment) -> bool:
+        """True = it is whole. What goes wrong with one concerns no other."""
+        log = partition.log
+        pace = Pace(self._context.clock, log, self._stopping, self._throttle, REST)
+
+        def read(size: int) -> None:
+            self.read_bytes += size
+            pace(size)
+
+        try:
+            return await self._in_thread(log.verify_sealed, segment.base_offset, read)
+        except (Stopped, LogClosed):
+            pass
+        except CorruptLog as error:
+            _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
+            if partition.log is log:  # else the copy was set aside meanwhile
+                partition.met_damage(error)
+        except StorageFailed as error:
+            self._context.on_fatal(error)
+        except FlyqError as error:
+            _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
+        except Exception:
+            _log.exception("scrub of %s-%d", partition.topic, partition.id.partition)
+        return False
+
+    # -- in the thread ----------------------------------------------------------------------------------------
+
+    def _look(self, logs: Mapping[PartitionId, Log]) -> dict[SealedSegment, int]:
+        """When all segments that are there now were last verified; those that are gone are forgotten."""
+        before = self._load() if self._times is None else self._times
+        now_ms, times = self._context.clock.wall_ms(), {}
+        for partition_id, log in logs.items():
+            for info in log.segments[:-1]:
+                segment = SealedSegment(partition_id, info.base_offset)
+                known = before.get(segment)
+                times[segment] = min(now_ms, self._written_ms(log, info.base_offset) if known is None else known)
+        return times
+
+    def _written_ms(self, log: Log, base_offset: int) -> int:
+        """What was just written is no news. 0 = not known."""
+        try:
+            return max(0, self._fs.file_times(stem_of(log.folder, base_offset) + LOG_SUFFIX).modified_ms)
+        except OSError:
+            return 0  # who reads it finds out
+
+    def _load(self) -> dict[SealedSegment, int]:
+        try:
+            return read_scrub_times(self._fs, self._context.logs.data_dir)
+        except (CorruptState, OSError) as error:
+            _log.warning("when segments were last verified is not known: %s", error)
+            return {}
+
+    def _save(self, times: ScrubTimes) -> None:
+        try:
+            write_scrub_times(self._fs, self._context.logs.data_dir, times)
+        except OSError as error:
+            _log.warning("a restart will verify some segments again: %s", error)

@@ -1,0 +1,55 @@
+"""What is observed of replication for metrics: changes of in-sync replicas, and when the disk has an append."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from flyq.metadata.image.delta import Moved
+from flyq.model.ids import PartitionId
+
+
+class IsrChanges:
+    """Counts of one broker: the leader of a partition counts for all."""
+
+    def __init__(self, me: int) -> None:
+        self._me = me
+        self.shrinks = 0
+        self.expands = 0
+
+    def moved(self, changes: Iterable[Moved]) -> None:
+        """Metadata has changed."""
+        for _, before, after in changes:
+            if after.leader == self._me and after.isr != before.isr:
+                self.shrinks += len(set(before.isr) - set(after.isr))
+                self.expands += len(set(after.isr) - set(before.isr))
+
+
+class FlushWatch:
+    """Who wants to know when an append is on this broker's disk hears it before anybody is acknowledged. Used for a few
+    requests only."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[int, tuple[PartitionId, int, Callable[[], None]]] = {}
+        self._number = 0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, partition: PartitionId, end: int, told: Callable[[], None]) -> Callable[[], None]:
+        """Call `told` once a flush has covered all below `end`. Call what is returned when nobody waits any more: a
+        partition may go away before."""
+        self._number += 1
+        number = self._number
+        self._waiting[number] = (partition, end, told)
+
+        def leave() -> None:
+            self._waiting.pop(number, None)
+
+        return leave
+
+    def flushed(self, partition: PartitionId, end: int) -> None:
+        """Everything below `end` is on the disk."""
+        for number, (wanted, least, told) in list(self._waiting.items()):
+            if wanted == partition and least <= end:
+                del self._waiting[number]
+                told()

@@ -1,0 +1,1 @@
+"""Replication frames and calls between brokers."""

@@ -1,0 +1,326 @@
+"""The peer network: one link between each two brokers, for replication frames and for calls, on the peer port.
+
+Invariants: messages between two brokers arrive in order while a link stands; nothing of a peer is parsed before its
+certificate was judged (R4; without TLS, on loopback or when told `insecure`, before its hello named a broker of this
+cluster); what waits to be sent, calls under way and calls being served are bounded for each peer. An answer goes to the
+link on which its call came, or nowhere.
+
+Of two brokers the one with the higher id dials, the other one knocks while there is no link, so both learn that a host
+refuses connections (B5).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import secrets
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Protocol
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import (
+    BrokerBusy,
+    BrokerShuttingDown,
+    BrokerUnreachable,
+    FlyqError,
+    InvalidRequest,
+    RequestTimedOut,
+)
+from flyq.model.limits import MAX_PEER_UNSENT
+from flyq.net.peer.settings import LinkSettings
+from flyq.net.peer.tls import Address, TlsTransport
+from flyq.net.peer.transport import LIFE_SIZE, Hello, Receiver, Refusal
+from flyq.protocol.codec import decode_error, encode_error
+from flyq.replica.core.messages import PeerFrame, decode_frame, encode_frame
+from flyq.replica.peers.calls import Answer, CallsUnderWay, Quota
+from flyq.replica.peers.wire import MAX_PEER_MESSAGE, PeerKind, PeerMessage, decode_message, encode_message
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.peer_tls import PeerTls
+
+_log = logging.getLogger("flyq.replica.peers")
+
+PEER_PROTOCOL = 1001
+"""Version 1 of these messages; Raft's port speaks others, and a link between the two is refused at its hello."""
+PEER = LinkSettings(
+    name="peer",
+    protocol=PEER_PROTOCOL,
+    max_frame=MAX_PEER_MESSAGE + 1,
+    max_unsent=MAX_PEER_UNSENT,
+    reserve=4 * 1024 * 1024,
+    max_backoff=0.25,
+    room=256 * 1024,
+    views=True,
+)
+STOP_SECONDS = 0.5
+"""For the last answers, when the network stops."""
+
+
+class PeerReceiver(Protocol):
+    """The broker behind the network. Its methods run on the loop and must not block. But for `peer_call`, a
+    `FlyqError` out of them says that the peer sent what it may not: its link is closed."""
+
+    def peer_connected(self, peer: int) -> None:
+        """A link stands. It and `peer_lost` take turns."""
+
+    def peer_lost(self, peer: int) -> None:
+        """The link broke."""
+
+    def peer_refused(self, peer: int) -> None:
+        """There is no link, and the host of `peer` says that nobody listens there (B5); told again every time."""
+
+    def peer_frame(self, peer: int, frame: PeerFrame) -> None:
+        """A replication frame; `frame.sender` is `peer`."""
+
+    def peer_call(
+        self, peer: int, method: int, body: bytes, payload: memoryview
+    ) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
+        """A call: the answer's body and payload. Calls begin in the order in which they were made. Raises `FlyqError`,
+        also before anything is awaited: the caller gets it."""
+        ...
+
+
+class PeerTransport(Protocol):
+    """What carries messages: `TlsTransport`, or a fake of tests."""
+
+    @property
+    def port(self) -> int: ...
+
+    async def bind(self) -> None: ...
+
+    async def start(self, receiver: Receiver) -> None: ...
+
+    async def stop(self) -> None: ...
+
+    def send_parts(self, peer: int, parts: Sequence[Buffer]) -> bool: ...
+
+    def unsent(self, peer: int) -> int: ...
+
+    def connected(self, peer: int) -> bool: ...
+
+    def disconnect(self, peer: int) -> None: ...
+
+
+class PeerNetwork:
+    """See the module. `peers` are the other brokers and their peer ports; `listen` port 0 takes a free one. Buffers
+    that were given to it must not change any more."""
+
+    def __init__(
+        self,
+        me: int,
+        cluster_id: str,
+        listen: Address,
+        peers: Mapping[int, Address],
+        tls: PeerTls | None,
+        *,
+        insecure: bool = False,
+        incarnation: int = 0,
+        settings: LinkSettings = PEER,
+        transport: PeerTransport | None = None,
+        random_bytes: Callable[[int], bytes] = secrets.token_bytes,
+        rng: random.Random | None = None,
+    ) -> None:
+        self.me = me
+        self._hello = Hello(cluster_id, me, incarnation, random_bytes(LIFE_SIZE))
+        self._tls_transport: TlsTransport | None = None
+        if transport is None:
+            transport = self._tls_transport = TlsTransport(
+                Identity(cluster_id, me),
+                listen,
+                peers,
+                tls,
+                settings=settings,
+                rng=rng,
+                insecure=insecure,
+                on_refused=self.peer_refused,
+            )
+        self._transport = transport
+        self._receiver: PeerReceiver | None = None
+        self._calls = CallsUnderWay(lambda: asyncio.get_running_loop().create_future())
+        self._served: dict[int, Quota] = {}
+        self._links: dict[int, int] = {}  # counts the links to each peer
+        self._tasks: set[asyncio.Future[Any]] = set()
+        self._stopped = False
+
+    @property
+    def port(self) -> int:
+        """The port that was bound."""
+        return self._transport.port
+
+    @property
+    def refused(self) -> Counter[Refusal]:
+        """How many connections were refused for which reason."""
+        return self._tls_transport.refused if self._tls_transport is not None else Counter()
+
+    @property
+    def calls_under_way(self) -> int:
+        """Calls of this broker that wait for their answers."""
+        return len(self._calls)
+
+    async def bind(self) -> None:
+        """Take the port before `start`. Raises `ConfigError`."""
+        await self._transport.bind()
+
+    async def start(self, receiver: PeerReceiver) -> None:
+        """Listen and dial. Raises `ConfigError` when the address cannot be bound."""
+        self._receiver = receiver
+        await self._transport.start(self)
+
+    async def stop(self) -> None:
+        """Calls being served are cancelled and answered `BrokerShuttingDown`; those under way end as unknown outcomes.
+        Then every link ends. Idempotent."""
+        self._stopped = True
+        if self._tasks:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.wait(list(self._tasks), timeout=STOP_SECONDS)
+        await self._transport.stop()
+
+    def set_peer(self, peer: int, address: Address) -> None:
+        """A peer is at another address from now on."""
+        if self._tls_transport is not None:
+            self._tls_transport.set_peer(peer, address)
+
+    def connected(self, peer: int) -> bool:
+        """Is there a link to it?"""
+        return self._transport.connected(peer)
+
+    def unsent(self, peer: int) -> int:
+        """Bytes that wait to be sent to it."""
+        return self._transport.unsent(peer)
+
+    def send_frame(self, peer: int, frame: PeerFrame) -> bool:
+        """Queue a frame; False: dropped, since there is no link or too much waits. Raises `FrameTooLarge`."""
+        head, payload = encode_frame(frame)
+        return self._transport.send_parts(peer, encode_message(PeerKind.FRAME, 0, 0, head, payload))
+
+    async def call(
+        self, peer: int, method: int, body: bytes, payload: Sequence[Buffer] = (), *, timeout: float
+    ) -> Answer:
+        """Ask `peer`; the answer's body and payload. `timeout` is in seconds.
+
+        Raises the peer's own `FlyqError`; `BrokerUnreachable`, `BrokerBusy` or `FrameTooLarge` when nothing was sent;
+        `OutcomeUnknown` when the link broke before the answer, `RequestTimedOut` when none came in time: the peer may
+        have done it."""
+        if self._stopped or not self._transport.connected(peer):
+            raise BrokerUnreachable(f"broker {self.me} has no connection to broker {peer}; nothing was sent")
+        size = len(body) + sum(map(len, payload))
+        correlation, answer = self._calls.begin(peer, size)
+        try:
+            if not self._transport.send_parts(peer, encode_message(PeerKind.CALL, correlation, method, body, payload)):
+                if not self._transport.connected(peer):
+                    raise BrokerUnreachable(f"broker {peer} just disconnected; nothing was sent")
+                raise BrokerBusy(f"too much waits to be sent to broker {peer}; retry with backoff")
+            async with asyncio.timeout(timeout):
+                return await answer
+        except TimeoutError:
+            raise RequestTimedOut(
+                f"broker {peer} did not answer within {timeout:g} s; it may have done what it was asked"
+            ) from None
+        finally:
+            self._calls.end(correlation)
+
+    # -- the transport's calls ----------------------------------------------------------------------------------
+
+    def own_hello(self) -> Hello:
+        """See `transport.Receiver`."""
+        return self._hello
+
+    def peer_connected(self, peer: int, hello: Hello) -> None:
+        """See `transport.Receiver`."""
+        self._links[peer] = self._links.get(peer, 0) + 1
+        self._receiving.peer_connected(peer)
+
+    def peer_lost(self, peer: int) -> None:
+        """See `transport.Receiver`."""
+        self._links[peer] += 1
+        self._calls.lost(peer)
+        self._receiving.peer_lost(peer)
+
+    def peer_refused(self, peer: int) -> None:
+        """A dial was refused."""
+        if not self._stopped:
+            self._receiving.peer_refused(peer)
+
+    def peer_message(self, peer: int, body: bytes | memoryview) -> None:
+        """See `transport.Receiver`."""
+        message = decode_message(body)
+        if message.kind is PeerKind.FRAME:
+            frame = decode_frame(message.head, message.payload)
+            if frame.sender != peer:
+                raise InvalidRequest(f"a frame of broker {frame.sender} came from broker {peer}")
+            self._receiving.peer_frame(peer, frame)
+        elif message.kind is PeerKind.CALL:
+            self._serve(peer, message)
+        elif message.kind is PeerKind.ANSWER:
+            self._calls.answered(peer, message.correlation, (message.head, message.payload))
+        else:
+            self._calls.answered(peer, message.correlation, decode_error(message.head))
+
+    @property
+    def _receiving(self) -> PeerReceiver:
+        assert self._receiver is not None
+        return self._receiver
+
+    # -- calls of others ----------------------------------------------------------------------------------------
+
+    def _serve(self, peer: int, message: PeerMessage) -> None:
+        link, size = self._links[peer], len(message.head) + len(message.payload)
+        if self._stopped:
+            self._answer(peer, link, message, BrokerShuttingDown())
+            return
+        quota = self._served.setdefault(peer, Quota())
+        if not quota.take(size):
+            self._answer(
+                peer, link, message, BrokerBusy("too many calls of yours are under way here; nothing was done")
+            )
+            return
+        try:
+            call = self._receiving.peer_call(peer, message.method, message.head, message.payload)
+        except Exception as error:
+            quota.give(size)
+            self._answer(peer, link, message, error)
+            return
+        task = asyncio.ensure_future(call)
+        self._tasks.add(task)
+        task.add_done_callback(partial(self._served_one, peer, link, message._replace(payload=_NOTHING), quota, size))
+
+    def _served_one(
+        self, peer: int, link: int, message: PeerMessage, quota: Quota, size: int, task: asyncio.Future[Any]
+    ) -> None:
+        self._tasks.discard(task)
+        quota.give(size)
+        if task.cancelled():
+            self._answer(peer, link, message, BrokerShuttingDown())
+        elif (error := task.exception()) is not None:
+            self._answer(peer, link, message, error)
+        else:
+            self._answer(peer, link, message, task.result())
+
+    def _answer(
+        self, peer: int, link: int, message: PeerMessage, result: tuple[bytes, Sequence[Buffer]] | BaseException
+    ) -> None:
+        """Never a part of an answer, and never none while the link stands."""
+        correlation, method = message.correlation, message.method
+        if self._links[peer] != link:
+            return
+        if not isinstance(result, BaseException):
+            try:
+                parts = encode_message(PeerKind.ANSWER, correlation, method, *result)
+            except FlyqError as error:
+                result = error
+            else:
+                if self._transport.send_parts(peer, parts):
+                    return
+                result = RequestTimedOut("the answer had no room on its way back; what was asked may have been done")
+        if not isinstance(result, FlyqError):
+            _log.error("call %d of broker %d failed", method, peer, exc_info=result)
+            result = FlyqError(f"{type(result).__name__}: the log of broker {self.me} has the details")
+        parts = encode_message(PeerKind.ERROR, correlation, method, encode_error(result))
+        if not self._transport.send_parts(peer, parts):
+            self._transport.disconnect(peer)  # it takes nothing: its calls end as unknown outcomes
+
+
+_NOTHING = memoryview(b"")

@@ -1,0 +1,169 @@
+"""The files of an audit log: `audit/<number of the first line>.jsonl` in the data folder, written by a thread of their
+own. Nobody waits for them: what cannot be written is counted, and the log says that it is missing.
+
+Bounds: files of `FILE_BYTES`, `FILES` of them, the oldest go; `MAX_QUEUED` events that wait for the disk.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, ThreadPoolExecutor
+
+from flyq.host.filesystem import File, FileSystem
+from flyq.model.limits import MIB
+from flyq.security.audit.log import LOST, STARTED, STOPPED, Chain, Event, Repeats, verify
+
+_log = logging.getLogger("flyq.audit")
+
+FOLDER = "audit"
+FILE_BYTES = 8 * MIB
+FILES = 16
+"""Some 500,000 events."""
+MAX_QUEUED = 10_000
+_TOGETHER = 500
+"""Events of one write: what a file may have too much stays small."""
+_MOST_BYTES = 4 * FILE_BYTES
+_NAME = re.compile(r"\d{20}\.jsonl\Z")
+
+
+def files_of(fs: FileSystem, data_dir: str) -> list[str]:
+    """Paths of the files, the oldest first. Raises `OSError`."""
+    folder = f"{data_dir}/{FOLDER}"
+    return [f"{folder}/{name}" for name in sorted(fs.list_dir(folder)) if _NAME.match(name)]
+
+
+def contents(fs: FileSystem, data_dir: str) -> Iterator[tuple[str, bytes]]:
+    """(path, content) of each file, the oldest first. Raises `OSError`."""
+    for path in files_of(fs, data_dir):
+        yield path, fs.read_bytes(path, limit=_MOST_BYTES)
+
+
+class AuditLog:
+    """`note` is called on the event loop and never waits."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        data_dir: str,
+        wall_ms: Callable[[], int],
+        lost: Callable[[int], None] = lambda count: None,
+        executor: Executor | None = None,
+    ) -> None:
+        """`lost` hears of events that are not in the log. `executor`: one thread, its own unless a test says."""
+        self._fs = fs
+        self._data_dir = data_dir
+        self._wall_ms = wall_ms
+        self._on_lost = lost
+        self._thread = executor or ThreadPoolExecutor(1, thread_name_prefix="flyq-audit")
+        self._queue: deque[tuple[int, Event]] = deque()
+        self._refused = 0  # counted on the loop
+        self._unwritten = 0  # and these two in the thread
+        self._told = 0
+        self._repeats = Repeats()
+        self._chain: Chain | None = None
+        self._file: File | None = None
+        self._size = 0
+        self._failing = False
+
+    def start(self, about: str) -> None:
+        """`about`: who writes from now on."""
+        self.note(Event(STARTED, about=about))
+
+    def note(self, event: Event) -> None:
+        """Write it soon."""
+        now = self._wall_ms()
+        for found in self._repeats.take(event, now):
+            self._put(now, found)
+
+    def _put(self, now: int, event: Event) -> None:
+        if len(self._queue) >= MAX_QUEUED:
+            self._refused += 1
+            self._on_lost(1)
+            return
+        self._queue.append((now, event))
+        if len(self._queue) == 1:
+            self._thread.submit(self._write)
+
+    def stop(self) -> None:
+        """Write what is left; blocks. Nothing is noted any more."""
+        for event in (*self._repeats.due(), Event(STOPPED)):
+            self._put(self._wall_ms(), event)
+        self._thread.submit(self._write, last=True)
+        self._thread.shutdown(wait=True)
+
+    # -- in the thread ------------------------------------------------------------------------------------
+
+    def _write(self, last: bool = False) -> None:
+        while self._queue:  # `note` counts on it that nothing is left behind
+            self._write_some([self._queue.popleft() for _ in range(min(len(self._queue), _TOGETHER))])
+        if last:
+            self._close_file()
+
+    def _write_some(self, taken: list[tuple[int, Event]]) -> None:
+        try:
+            self._append(taken)
+        except Exception as error:  # a full or broken disk, most likely: the broker's own life does not hang on this
+            self._unwritten += len(taken)
+            self._on_lost(len(taken))
+            self._chain = None  # next time it goes on from what is on the disk
+            self._close_file()
+            if not self._failing:
+                _log.error("the audit log cannot be written: %s", error)
+            self._failing = True
+        else:
+            self._failing = False
+
+    def _append(self, taken: list[tuple[int, Event]]) -> None:
+        chain = self._chain or self._open()
+        events = taken
+        missing = self._refused + self._unwritten - self._told
+        if missing:
+            events = [(self._wall_ms(), Event(LOST, about=f"{missing} events could not be written")), *taken]
+        before = chain.n, chain.prev
+        data = b"".join(chain.line(event, at_ms) for at_ms, event in events)
+        if self._file is None or self._size + len(data) > FILE_BYTES:
+            self._rotate(before[0])
+        assert self._file is not None
+        if self._file.append([data]) != len(data):
+            raise OSError("the disk took a part only")
+        self._file.sync()
+        self._size += len(data)
+        self._told += missing
+
+    def _open(self) -> Chain:
+        """Go on behind the last whole line; what a crash left of another is cut off."""
+        self._fs.make_dirs(f"{self._data_dir}/{FOLDER}")
+        paths = files_of(self._fs, self._data_dir)
+        self._chain = Chain()
+        while paths:
+            path = paths.pop()
+            content = self._fs.read_bytes(path, limit=_MOST_BYTES)
+            whole = content[: content.rfind(b"\n") + 1]
+            self._file = self._fs.open_append(path)
+            if len(whole) < len(content):
+                self._file.truncate(len(whole))
+            self._size = len(whole)
+            verdict = verify([(path, whole)])
+            if verdict.last:
+                self._chain = Chain(verdict.last + 1, verdict.head)
+                break
+            self._close_file()
+            self._fs.unlink(path)  # not one line came into it
+        return self._chain
+
+    def _rotate(self, first: int) -> None:
+        self._close_file()
+        folder = f"{self._data_dir}/{FOLDER}"
+        self._file = self._fs.open_append(f"{folder}/{first:020}.jsonl", exclusive=True)
+        self._size = 0
+        self._fs.sync_dir(folder)
+        for path in files_of(self._fs, self._data_dir)[:-FILES]:
+            self._fs.unlink(path)
+
+    def _close_file(self) -> None:
+        if self._file is not None:
+            file, self._file = self._file, None
+            file.close()

@@ -1,0 +1,195 @@
+"""The audit log: what happened that a guard should know of, as lines of JSON, each with the SHA-256 of the line before.
+
+So no line can be changed, taken out or put in between without the lines behind it showing it. What a chain cannot
+show is that its end was cut off: who wants to know that keeps the newest hash elsewhere. Without I/O.
+
+A line: `n` (counts up), `at_ms`, `event`, `who`, `remote`, `about`, `outcome` (empty = it was done), `times` (so many
+within a minute; left out = once), `prev`. There are no payloads in it, and no secrets.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from flyq.security.authn.attempts import place_of
+
+FIRST = "0" * 64
+"""`prev` of the first line of all."""
+MAX_TEXT = 1_000
+"""Characters of one field: names are longer only where somebody wants them to be."""
+TOGETHER_MS = 60_000
+MAX_REPEATED = 5_000
+MOST_REFUSED = 100
+"""Different refusals of one place, or of one user there, within a minute that get lines of their own. Who tries other
+names all the time would fill the log otherwise, until what he did before is gone from it."""
+
+LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
+    "login", "denied", "change", "damage", "started", "stopped", "lost"
+)  # fmt: skip
+EVENTS = (LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST)
+_OTHERS = f"refused, as more than {MOST_REFUSED} different ones within a minute"
+
+
+class Event(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`who`: a principal, or the name that a login was tried with. `about`: what was asked, or is damaged."""
+
+    event: str
+    who: str = ""
+    remote: str = ""
+    about: str = ""
+    outcome: str = ""
+    times: int = 1
+
+
+class Line(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One line; see the module."""
+
+    n: int
+    at_ms: int
+    event: str
+    prev: str
+    who: str = ""
+    remote: str = ""
+    about: str = ""
+    outcome: str = ""
+    times: int = 1
+
+
+class Chain:
+    """Gives every event its place. `n` and `prev`: of the next line."""
+
+    def __init__(self, n: int = 1, prev: str = FIRST) -> None:
+        self.n = n
+        self.prev = prev
+
+    def line(self, event: Event, at_ms: int) -> bytes:
+        """The next line, with its end."""
+        who, remote, about, outcome = (
+            text[:MAX_TEXT] for text in (event.who, event.remote, event.about, event.outcome)
+        )
+        line = Line(self.n, at_ms, event.event, self.prev, who, remote, about, outcome, event.times)
+        data = msgspec.json.encode(line)
+        self.n += 1
+        self.prev = hashlib.sha256(data).hexdigest()
+        return data + b"\n"
+
+
+class Repeats:
+    """The same again and again is told once, and a minute later how often it was. A flood of refusals cannot push out
+    what was written before it, whatever names it uses."""
+
+    def __init__(self) -> None:
+        self._seen: dict[Event, tuple[int, int]] = {}
+        self._refused: Counter[tuple[str, str]] = Counter()
+
+    def take(self, event: Event, now_ms: int) -> Iterator[Event]:
+        """What is to be written now. Changes are always written as they come."""
+        yield from self.due(now_ms)
+        if event.event not in (LOGIN, DENIED):
+            yield event
+            return
+        key = msgspec.structs.replace(event, remote=place_of(event.remote))
+        if event.outcome and key not in self._seen:
+            whose = _whose(key)
+            if self._refused[whose] >= MOST_REFUSED:
+                event = key = Event(event.event, whose[1], key.remote, outcome=_OTHERS)
+            else:
+                self._refused[whose] += 1
+        since, times = self._seen.get(key, (now_ms, 0))
+        self._seen[key] = since, times + 1
+        if not times:
+            yield event
+        if len(self._seen) > MAX_REPEATED:
+            yield from self._told(next(iter(self._seen)))
+
+    def due(self, now_ms: int | None = None) -> Iterator[Event]:
+        """Those whose minute is over; without a time, all."""
+        for key in list(self._seen):
+            if now_ms is not None and 0 <= now_ms - self._seen[key][0] < TOGETHER_MS:
+                break  # they stand in the order of their time
+            yield from self._told(key)
+
+    def _told(self, key: Event) -> Iterator[Event]:
+        _, times = self._seen.pop(key)
+        if key.outcome not in ("", _OTHERS):
+            whose = _whose(key)
+            self._refused[whose] -= 1
+            if not self._refused[whose]:
+                del self._refused[whose]
+        if times > 1:
+            yield msgspec.structs.replace(key, times=times - 1)
+
+
+def _whose(refusal: Event) -> tuple[str, str]:
+    """Place and principal; a name that could not log in is nobody's."""
+    return refusal.remote, refusal.who if refusal.event == DENIED else ""
+
+
+# -- reading ----------------------------------------------------------------------------------------------
+
+
+class Fault(NamedTuple):
+    """Where the chain is broken, and how. `file` is empty when it is about the whole log."""
+
+    file: str
+    line: int
+    what: str
+
+
+class Verdict(NamedTuple):
+    """`first` and `last`: numbers of lines, 0 = there is none. `head`: the hash of the last one. `torn`: the last line
+    is not whole: it is being written, or was when the broker crashed."""
+
+    first: int
+    last: int
+    head: str
+    torn: bool
+    faults: tuple[Fault, ...]
+
+
+def read_line(data: bytes) -> Line:
+    """Raises `msgspec.MsgspecError`."""
+    return msgspec.json.decode(data, type=Line)
+
+
+def verify(files: Iterable[tuple[str, bytes]]) -> Verdict:
+    """Judge files of one broker, the oldest first. Older ones may be gone, but whole: each is named by the number of
+    its first line, and the oldest line that is left is believed if its file begins with it."""
+    faults: list[Fault] = []
+    first, last, head, torn = 0, 0, "", False
+    for name, content in files:
+        if torn:
+            faults.append(Fault(name, 1, "the file before it ends within a line"))
+        lines = content.split(b"\n")
+        torn = bool(lines.pop())
+        for number, data in enumerate(lines, 1):
+            try:
+                line = read_line(data)
+            except msgspec.MsgspecError as error:
+                faults.append(Fault(name, number, f"this is no line of an audit log: {error}"))
+                head = hashlib.sha256(data).hexdigest()
+                last += 1
+                continue
+            if not first:
+                first = line.n
+                named = name.rpartition("/")[2].partition(".")[0]
+                if named.isdecimal() and int(named) != line.n:
+                    faults.append(
+                        Fault(name, number, f"line {line.n} is the first one left of a file from {int(named)}")
+                    )
+                known = FIRST if line.n == 1 else line.prev
+            else:
+                known = head
+                if line.n != last + 1:
+                    faults.append(Fault(name, number, f"line {line.n} follows line {last}"))
+            if line.prev != known:
+                faults.append(Fault(name, number, f"what stands before line {line.n} was changed"))
+            last, head = line.n, hashlib.sha256(data).hexdigest()
+    if not last and not torn:
+        faults.append(Fault("", 0, "there is no line, and every broker writes one when it starts"))
+    return Verdict(first, last, head, torn, tuple(faults))

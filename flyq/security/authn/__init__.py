@@ -1,0 +1,1 @@
+"""Authentication by password, token or certificate."""

@@ -1,0 +1,243 @@
+"""SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677), both sides, without I/O, clock or randomness.
+
+Each side is used for one login, its methods in the order in which they stand. Nonces are arguments, random and new
+each time, such as `secrets.token_urlsafe(24)`.
+
+Invariants: the password never leaves the client. A user who is not there is answered like one whose password is wrong,
+at the same cost: the salt is derived from a secret of the cluster, so it is the same each time. A side that can bind to
+its TLS connection never goes without because somebody in between took the offer away.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hashlib
+import hmac
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from flyq.model.errors import AuthenticationFailed, UsageError
+from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, ScramCredential
+from flyq.security.authn.saslprep import saslprep
+
+MAX_MESSAGE = 4_096
+"""Bytes of one message; those of FlyQ have some 200."""
+SALT_BYTES = 16
+_LEAST_NONCE = 16
+_NONCE = re.compile(r"[!-+\--~]+\Z")
+"""Printable ASCII but the comma."""
+_REFUSED = "the user name or the password is wrong"
+
+
+class ChannelBinding(NamedTuple):
+    """What both ends know of the TLS connection that they share: its type by its registered name (such as
+    `tls-exporter`, RFC 9266, or `tls-server-end-point`, RFC 5929) and its bytes."""
+
+    name: str
+    data: bytes
+
+
+def make_credential(password: str, salt: bytes, iterations: int = SCRAM_ITERATIONS) -> ScramCredential:
+    """What is stored of a password; takes milliseconds of CPU. `salt`: 16 random bytes. Raises `UsageError` for a
+    password that SASLprep forbids."""
+    salted = _salted(password, salt, iterations)
+    stored = hashlib.sha256(_mac(salted, b"Client Key")).digest()
+    return ScramCredential(salt, iterations, stored, _mac(salted, b"Server Key"))
+
+
+def password_fits(credential: ScramCredential | None, secret: bytes, user: str, password: str) -> bool:
+    """Is it this password? For who has sent it itself, as forms of browsers do. Costs the same for a user who is not
+    there (None), as `ScramServer` says; takes milliseconds of CPU."""
+    present = credential or _imaginary(secret, user)
+    try:
+        shown = make_credential(password, present.salt, present.iterations).stored_key
+    except UsageError:
+        return False  # no password of anybody
+    return hmac.compare_digest(shown, present.stored_key) and credential is not None
+
+
+class ScramClient:
+    """Who logs in. Raises `AuthenticationFailed` when the server is not who it should be, or breaks the rules."""
+
+    def __init__(self, user: str, password: str, nonce: str, binding: ChannelBinding | None = None) -> None:
+        """With a `binding`, log in by SCRAM-SHA-256-PLUS."""
+        self._password = password
+        self._nonce = _checked_nonce(nonce)
+        self._binding = binding
+        self._header = f"p={binding.name},," if binding else "n,,"
+        self._bare = f"n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
+        self._server_signature = b""
+
+    def first(self) -> bytes:
+        """The first message to the server."""
+        return (self._header + self._bare).encode()
+
+    def final(self, server_first: bytes) -> bytes:
+        """The proof, in answer to the server's first message; takes milliseconds of CPU."""
+        text = _text(server_first)
+        nonce, salt_text, count = _fields(text, "r", "s", "i")
+        salt = _decoded(salt_text)
+        if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
+            raise AuthenticationFailed("the server answered with another login's nonce, or added nothing to it")
+        iterations = int(count) if re.fullmatch(r"[1-9][0-9]{0,8}", count) else 0
+        if not MIN_SCRAM_ITERATIONS <= iterations <= MAX_SCRAM_ITERATIONS or not salt:
+            raise AuthenticationFailed(
+                f"the server asks for {count[:20]} iterations, not {MIN_SCRAM_ITERATIONS} to {MAX_SCRAM_ITERATIONS}"
+            )
+        salted = _salted(self._password, salt, iterations)
+        bound = _encoded(self._header.encode() + (self._binding.data if self._binding else b""))
+        without_proof = f"c={bound},r={nonce}"
+        signed = f"{self._bare},{text},{without_proof}".encode()
+        key = _mac(salted, b"Client Key")
+        proof = _xor(key, _mac(hashlib.sha256(key).digest(), signed))
+        self._server_signature = _mac(_mac(salted, b"Server Key"), signed)
+        return f"{without_proof},p={_encoded(proof)}".encode()
+
+    def check(self, server_final: bytes) -> None:
+        """Returns when the server has shown that it knows the user's credential."""
+        (shown,) = _fields(_text(server_final), "v")
+        if not self._server_signature or not hmac.compare_digest(_decoded(shown), self._server_signature):
+            raise AuthenticationFailed("the server could not show that it knows this user: it is not the real one")
+
+
+class ScramServer:
+    """Who is logged in to. Raises `AuthenticationFailed`, with the same words whatever was wrong with name or
+    password; after that the login is over."""
+
+    def __init__(
+        self,
+        credential: Callable[[str], ScramCredential | None],
+        secret: bytes,
+        nonce: str,
+        binding: ChannelBinding | None = None,
+    ) -> None:
+        """`credential` of a user name, None = there is none. `secret`: the cluster's, for the salts of those.
+        `binding`: what this end knows of the TLS connection; None = it has none, SCRAM-SHA-256-PLUS is not offered."""
+        self._credential = credential
+        self._secret = secret
+        self._nonce = _checked_nonce(nonce)
+        self._binding = binding
+        self._header = b""
+        self._bound = False
+        self._signed = ""
+        self._present: ScramCredential | None = None
+        self._known = False
+        self.user = ""
+        """Who wants to log in, after `first`; who has, after `final`."""
+        self.shown: ScramCredential | None = None
+        """The credential whose password was shown, after `final`."""
+
+    def first(self, client_first: bytes) -> bytes:
+        """The salt, in answer to the client's first message."""
+        if self.user:
+            raise AuthenticationFailed("a login has one first message")
+        found = re.fullmatch(r"((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=([^,]+),r=([!-+\--~]+))", _text(client_first))
+        if found is None:
+            raise AuthenticationFailed("this is not the first message of a SCRAM login")
+        header, binding, bare, user, nonce = found.groups()
+        self._check_binding(header, binding)
+        if len(nonce) < _LEAST_NONCE:
+            raise AuthenticationFailed(
+                f"the client's nonce has {len(nonce)} characters, at least {_LEAST_NONCE} are due"
+            )
+        self._header, self._bound = header.encode(), binding is not None
+        self.user = _unescaped(user)
+        self._nonce = nonce + self._nonce
+        present, imaginary = self._credential(self.user), _imaginary(self._secret, self.user)
+        self._known = present is not None
+        self._present = present or imaginary
+        answer = f"r={self._nonce},s={_encoded(self._present.salt)},i={self._present.iterations}"
+        self._signed = f"{bare},{answer}"
+        return answer.encode()
+
+    def _check_binding(self, header: str, binding: str | None) -> None:
+        if binding is None:
+            if self._binding is not None and header.startswith("y"):
+                raise AuthenticationFailed(
+                    "the client was told that this server binds no login to TLS, which is not so"
+                )
+        elif self._binding is None or binding != self._binding.name:
+            offered = self._binding.name if self._binding else "none"
+            raise AuthenticationFailed(f"channel binding {binding[:50]} is not known here; offered is {offered}")
+
+    def final(self, client_final: bytes) -> bytes:
+        """The server's own proof, for the client; `user` has logged in when this returns."""
+        present, self._present = self._present, None
+        if present is None:
+            raise AuthenticationFailed("the login has not begun, or is over")
+        text = _text(client_final)
+        bound, nonce, proof_text = _fields(text, "c", "r", "p")
+        data = self._binding.data if self._binding and self._bound else b""
+        if not hmac.compare_digest(_decoded(bound), self._header + data):
+            raise AuthenticationFailed("the login was made for another TLS connection: somebody may stand in between")
+        if not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
+            raise AuthenticationFailed("the nonce is not the one of this login")
+        signed = f"{self._signed},{text.rpartition(',p=')[0]}".encode()
+        proof = _decoded(proof_text)
+        signature = _mac(present.stored_key, signed)
+        key = _xor(proof, signature) if len(proof) == len(signature) else b""
+        right = hmac.compare_digest(hashlib.sha256(key).digest(), present.stored_key)
+        if not right or not self._known:
+            raise AuthenticationFailed(_REFUSED)
+        self.shown = present
+        return f"v={_encoded(_mac(present.server_key, signed))}".encode()
+
+
+def _imaginary(secret: bytes, user: str) -> ScramCredential:
+    """Of a user who is not there."""
+    salt, key = _mac(secret, b"salt " + user.encode()), _mac(secret, b"key " + user.encode())
+    return ScramCredential(salt[:SALT_BYTES], SCRAM_ITERATIONS, key, key)
+
+
+def _salted(password: str, salt: bytes, iterations: int) -> bytes:
+    return hashlib.pbkdf2_hmac("sha256", saslprep(password).encode(), salt, iterations)
+
+
+def _mac(key: bytes, data: bytes) -> bytes:
+    return hmac.digest(key, data, "sha256")
+
+
+def _xor(left: bytes, right: bytes) -> bytes:
+    return bytes(a ^ b for a, b in zip(left, right, strict=True))
+
+
+def _encoded(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def _decoded(text: str) -> bytes:
+    try:
+        return base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError):
+        raise AuthenticationFailed("a SCRAM message holds what is not base64") from None
+
+
+def _text(message: bytes) -> str:
+    if len(message) > MAX_MESSAGE:
+        raise AuthenticationFailed(f"a SCRAM message has at most {MAX_MESSAGE} bytes, this one has {len(message)}")
+    try:
+        return message.decode()
+    except UnicodeDecodeError:
+        raise AuthenticationFailed("a SCRAM message is UTF-8 text") from None
+
+
+def _fields(text: str, *names: str) -> tuple[str, ...]:
+    """The values of exactly these fields in this order: extensions are never sent by FlyQ and may be mandatory."""
+    found = re.fullmatch(",".join(f"{name}=([^,]*)" for name in names), text)
+    if found is None:
+        raise AuthenticationFailed("this is not a SCRAM message with the fields " + ", ".join(names))
+    return found.groups()
+
+
+def _unescaped(name: str) -> str:
+    if re.search(r"=(?!2C|3D)", name):
+        raise AuthenticationFailed("an equals sign in a user name is written =3D")
+    return name.replace("=2C", ",").replace("=3D", "=")
+
+
+def _checked_nonce(nonce: str) -> str:
+    if len(nonce) < _LEAST_NONCE or not _NONCE.match(nonce):
+        raise ValueError(f"a nonce has at least {_LEAST_NONCE} printable ASCII characters and no comma")
+    return nonce

@@ -1,0 +1,142 @@
+"""Mutual TLS between brokers (RF15): contexts for both ends, and the identity that the other end has shown."""
+
+from __future__ import annotations
+
+import contextlib
+import ssl
+from typing import Any, NamedTuple, cast
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import ConfigError
+from flyq.security.tls.identity import Identity, parse_identity
+
+
+class PeerTlsFiles(NamedTuple):
+    """Paths of PEM files: the authority's certificate, and this broker's certificate and key."""
+
+    authority: str
+    certificate: str
+    key: str
+
+
+class PeerTls(NamedTuple):
+    """Contexts for connections that this broker accepts and opens. TLS 1.3 only; both ends show a certificate that
+    the cluster's authority signed, else the handshake fails before a byte of the peer is read."""
+
+    server: ssl.SSLContext
+    client: ssl.SSLContext
+
+
+def load_peer_tls(files: PeerTlsFiles) -> PeerTls:
+    """Read the files (blocking). Raises `ConfigError` with the file that cannot be used."""
+    server = _context(ssl.PROTOCOL_TLS_SERVER, files)
+    server.num_tickets = 0  # nothing is resumed: each connection shows its certificate
+    return PeerTls(server, _context(ssl.PROTOCOL_TLS_CLIENT, files))
+
+
+def verify_handshake(tls: PeerTls) -> None:
+    """Connect the two contexts in memory, which verifies the certificate for both roles.
+
+    Raises:
+        ssl.SSLError: A broker that trusts the same authority would reject the certificate.
+    """
+    server, client = TlsPipe(tls.server, server=True), TlsPipe(tls.client, server=False)
+    client.start()
+    while not server.established:
+        server.feed(client.to_network())
+        client.feed(server.to_network())
+
+
+def shown_identity(connection: Any) -> Identity | None:
+    """Whom the peer's certificate names, after the handshake of an `ssl.SSLObject`. None
+    when it names no broker, or several."""
+    names = (connection.getpeercert() or {}).get("subjectAltName", ())
+    found = [parse_identity(value) for kind, value in names if kind == "URI"]
+    return found[0] if len(found) == 1 else None
+
+
+class TlsPipe:
+    """TLS of one connection without I/O: bytes of the network in, the peer's bytes out, and the other way round.
+
+    The loops' own TLS is not used: a stranger's connection must be seen, counted and cut before the handshake is
+    through, and bytes that come while it begins must not get lost on any loop.
+    """
+
+    def __init__(self, context: ssl.SSLContext, *, server: bool) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._object = context.wrap_bio(self._incoming, self._outgoing, server_side=server)
+        self.established = False
+        self.ended = False
+        """The peer has said that nothing more comes."""
+
+    @property
+    def identity(self) -> Identity | None:
+        """Whom the peer's certificate names, once established."""
+        return shown_identity(self._object)
+
+    def start(self) -> None:
+        """Begin the handshake; see `to_network`."""
+        self._shake_hands()
+
+    def feed(self, data: Buffer) -> None:
+        """Bytes from the network, as far as the handshake goes; see `read_into` for what follows it. Raises
+        `ssl.SSLError` when it is not TLS, or not a certificate of the cluster's authority; what `to_network` has then
+        is the alert for the peer."""
+        self._incoming.write(data)
+        if not self.established:
+            self._shake_hands()
+
+    def read_into(self, buffer: memoryview) -> int:
+        """Decipher into `buffer` what has come; the bytes that were put there, 0 = there is nothing more now. Once
+        established only. Raises `ssl.SSLError`."""
+        filled = 0
+        try:
+            while filled < len(buffer):
+                size = cast(int, self._object.read(len(buffer) - filled, buffer[filled:]))  # typed as bytes
+                if not size:
+                    break
+                filled += size
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLZeroReturnError:
+            self.ended = True
+        return filled
+
+    def send(self, data: Buffer) -> None:
+        """Encipher; see `to_network`. Once established only."""
+        self._object.write(data)
+
+    def close(self) -> None:
+        """Say that nothing more comes; see `to_network`."""
+        with contextlib.suppress(ssl.SSLError):
+            self._object.unwrap()
+
+    def to_network(self) -> bytes:
+        """What has to be sent now."""
+        return self._outgoing.read()
+
+    def _shake_hands(self) -> bool:
+        try:
+            self._object.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        self.established = True
+        return True
+
+
+def _context(protocol: int, files: PeerTlsFiles) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # the name is a node id, which the caller compares
+    context.verify_mode = ssl.CERT_REQUIRED
+    try:
+        context.load_verify_locations(cafile=files.authority)
+    except (OSError, ssl.SSLError) as error:
+        raise ConfigError(f"{files.authority}: the authority's certificate cannot be read: {error}") from error
+    try:
+        context.load_cert_chain(files.certificate, files.key, password=lambda: "")  # never prompt
+    except (OSError, ssl.SSLError) as error:
+        raise ConfigError(
+            f"{files.certificate} and {files.key}: this broker's certificate and key cannot be used: {error}"
+        ) from error
+    return context

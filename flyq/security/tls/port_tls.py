@@ -1,0 +1,112 @@
+"""TLS between clients and brokers: contexts for both ends. 1.3 where both know it, 1.2 with forward secrecy at
+least."""
+
+from __future__ import annotations
+
+import ssl
+import time
+from typing import NamedTuple
+
+from flyq.model.errors import ConfigError
+from flyq.security.authn.scram import ChannelBinding
+from flyq.security.tls.channel_binding import endpoint_binding
+from flyq.security.tls.peer_tls import TlsPipe
+
+_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""Of TLS 1.2; those of 1.3 are all good."""
+
+
+class PortFiles(NamedTuple):
+    """Paths of PEM files: the certificate (with those between it and its authority) and its key; the authority of
+    clients' certificates, empty = they are not asked for."""
+
+    certificate: str
+    key: str
+    client_authority: str = ""
+
+
+class PortTls(NamedTuple):
+    """What connections get that are made from now on."""
+
+    context: ssl.SSLContext
+    binding: ChannelBinding
+    handshake: float
+    """Seconds of a processor that one takes."""
+    names: frozenset[str] = frozenset()
+    """Host names and addresses in the certificate."""
+
+
+def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
+    """The broker's end; `certificate` is what the file of that name holds. Reads the files (blocks). Raises
+    `ConfigError` with the file that cannot be used."""
+    from flyq.security.tls.certificates import host_names  # clients do not load cryptography
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers(_CIPHERS)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.num_tickets = 0  # nothing is resumed: each connection shows its certificate
+    context.set_alpn_protocols(["http/1.1"])
+    _load_pair(context, files.certificate, files.key)
+    if files.client_authority:
+        _load_authority(context, files.client_authority)
+        context.verify_mode = ssl.CERT_OPTIONAL  # without one there is still the password
+    try:
+        cost = min(_handshake(context) for _ in range(3))
+    except ssl.SSLError as error:
+        raise ConfigError(f"{files.certificate}: a TLS handshake with this certificate fails: {error}") from error
+    return PortTls(context, endpoint_binding(_first(certificate)), cost, host_names(certificate))
+
+
+def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:
+    """A client's end: the broker's certificate and name are checked, by `authority` (a PEM file) alone, or by those
+    that the system trusts. `certificate` and `key`: what the client shows, if it is asked. Reads the files (blocks).
+    Raises `ConfigError`."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if authority:
+        _load_authority(context, authority)
+    else:
+        context.load_default_certs()
+    if certificate:
+        _load_pair(context, certificate, key or certificate)
+    return context
+
+
+def _handshake(context: ssl.SSLContext) -> float:
+    """What the broker's end of one takes, in seconds: it depends on the key, and on what the machine's OpenSSL is told
+    to prefer."""
+    anyone = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    anyone.check_hostname = False
+    anyone.verify_mode = ssl.CERT_NONE
+    broker, client, taken = TlsPipe(context, server=True), TlsPipe(anyone, server=False), 0.0
+    client.start()
+    while not broker.established:
+        flight = client.to_network()
+        began = time.thread_time()
+        broker.feed(flight)
+        taken += time.thread_time() - began
+        client.feed(broker.to_network())
+    return taken
+
+
+def _first(certificates: bytes) -> bytes:
+    """In DER, the one that is the server's own: it stands first."""
+    begin, end = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
+    text = begin + certificates.partition(begin)[2].partition(end)[0] + end
+    return ssl.PEM_cert_to_DER_cert(text.decode("ascii"))
+
+
+def _load_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
+    try:
+        # a key that needs a password would make OpenSSL ask on the terminal
+        context.load_cert_chain(certificate, key, password=lambda: "")
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{certificate} and {key}: certificate and key cannot be used: {error}") from error
+
+
+def _load_authority(context: ssl.SSLContext, path: str) -> None:
+    try:
+        context.load_verify_locations(cafile=path)
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{path}: the authority's certificate cannot be read: {error}") from error

@@ -1,0 +1,1 @@
+"""Record validators and their worker processes."""

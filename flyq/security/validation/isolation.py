@@ -1,0 +1,108 @@
+"""Validators that are not FlyQ's own run in helper processes, with limits that hold: one that takes too long is killed,
+one that needs too much memory fails, one that crashes takes nobody with it. In each case the batch is rejected.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from concurrent.futures import Executor
+
+import msgspec
+
+from flyq.host.filesystem import Buffer
+from flyq.host.helper import Helper
+from flyq.model.errors import RejectedByValidator
+from flyq.model.limits import MIB
+from flyq.security.validation.fair_threads import FairThreads
+from flyq.security.validation.worker import Answer, Question
+
+THREADS = 3
+"""One topic has at most two of them."""
+START_SECONDS = 10.0
+"""More for the first batch that a process sees: Python starts, and loads what the rules need."""
+
+
+class ValidationSettings(msgspec.Struct, frozen=True):
+    """`folder`: of schemas and Python files. The limits are for the batches of one partition in one request."""
+
+    folder: str = ""
+    timeout_ms: int = 1_000
+    memory: int = 256 * MIB
+
+
+NO_FILES = ValidationSettings()
+
+
+class Isolation:
+    """As many processes as threads that ask at the same time; they are started when they are needed."""
+
+    def __init__(self, settings: ValidationSettings = NO_FILES) -> None:
+        self._threads = FairThreads(THREADS, "flyq-validate")
+        self._settings = settings
+        self._idle: list[Helper] = []
+        self._lock = threading.Lock()
+        self._closed = False
+
+    def threads(self, topic: str) -> Executor:
+        """Call `check` there: topics take turns."""
+        return self._threads.of(topic)
+
+    def check(self, topic: str, rules: Sequence[str], data: Buffer) -> None:
+        """Blocks. Raises `RejectedByValidator`."""
+        question = msgspec.msgpack.encode(Question(topic, list(rules), bytes(data)))
+        seconds = self._settings.timeout_ms / 1000
+        helper: Helper | None = None
+        try:
+            with self._lock:
+                helper = self._idle.pop() if self._idle else None
+            if helper is None:
+                helper = self._start()
+                seconds += START_SECONDS
+            answer = msgspec.msgpack.decode(helper.ask(question, seconds), type=Answer)
+        except TimeoutError:
+            self._end(helper)
+            raise _failed(rules, f"took longer than {self._settings.timeout_ms} ms") from None
+        except (OSError, EOFError, msgspec.MsgspecError) as error:
+            self._end(helper)
+            raise _failed(rules, f"ended without an answer ({type(error).__name__})") from None
+        except BaseException:
+            self._end(helper)
+            raise
+        if "MemoryError" in answer.message:
+            self._end(helper)  # what it has left in its memory is not known
+        else:
+            self._keep(helper)
+        if answer.message:
+            raise RejectedByValidator(answer.message, answer.details)
+
+    def close(self) -> None:
+        """End all processes; those at work end with their work."""
+        with self._lock:
+            self._closed = True
+            idle, self._idle = self._idle, []
+        for helper in idle:
+            helper.end()
+        self._threads.close()
+
+    def _start(self) -> Helper:
+        settings = self._settings
+        limits = (str(settings.timeout_ms / 1000 + START_SECONDS), str(settings.memory))
+        return Helper("flyq.security.validation.worker", (settings.folder, *limits))
+
+    def _keep(self, helper: Helper) -> None:
+        with self._lock:
+            if not self._closed:
+                self._idle.append(helper)
+                return
+        helper.end()
+
+    @staticmethod
+    def _end(helper: Helper | None) -> None:
+        if helper is not None:
+            helper.end()
+
+
+def _failed(rules: Sequence[str], what: str) -> RejectedByValidator:
+    names = ",".join(rules)
+    return RejectedByValidator(f"{names}: {what}; the batch was not accepted", {"validator": names[:200]})

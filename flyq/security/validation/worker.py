@@ -1,0 +1,168 @@
+"""The process in which validators run that are not FlyQ's own: files of the operator and plug-ins. `isolation` asks it.
+
+`python:NAME` is a function `validate(topic, record)` in NAME.py: whatever it raises rejects the batch, with its words.
+`json-schema:NAME` holds values against NAME.json; records without a value pass, they delete a key. Files are read again
+when they change. A schema can refer to nothing outside of itself.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.host.helper import answer
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.errors import FlyqError, InvalidConfig, RejectedByValidator
+from flyq.model.limits import MIB
+from flyq.model.registry import entry_points
+from flyq.records.header import iter_headers
+from flyq.security.validation.validators import (
+    FILES,
+    JSON_SCHEMA,
+    PLUG_INS,
+    RULES,
+    ProducedBatch,
+    Validator,
+    ValidatorChain,
+    built_in,
+    rejected,
+)
+
+MAX_FILE_BYTES = MIB
+
+
+class _Loaded(NamedTuple):
+    """`version`: the file's time and size then."""
+
+    version: tuple[int, int]
+    validator: Validator
+
+
+class Library:
+    """Finds the validators of all rules. `folder`: of the files; empty = there are none."""
+
+    def __init__(self, folder: str, fs: FileSystem | None = None) -> None:
+        self._folder = folder
+        self._fs = fs or OsFileSystem()
+        self._files: dict[str, _Loaded] = {}
+        self._plug_ins: dict[str, Validator] = {}
+
+    def find(self, rule: str) -> Validator:
+        """See `validators.Find`. Raises also whatever loading it raises."""
+        name, _, argument = rule.partition(":")
+        if name in FILES:
+            return self._file(rule, argument + FILES[name], _schema if name == JSON_SCHEMA else _function)
+        if name in RULES:
+            return built_in(rule)
+        if rule not in self._plug_ins:
+            for point in entry_points(group=PLUG_INS):
+                if point.name == rule:
+                    self._plug_ins[rule] = point.load()
+        if rule not in self._plug_ins:
+            raise InvalidConfig("this broker has no such validator")
+        return self._plug_ins[rule]
+
+    def _file(self, rule: str, file: str, load: Callable[[str, str, bytes], Validator]) -> Validator:
+        if not self._folder:
+            raise InvalidConfig("this broker has no validation.folder")
+        path = f"{self._folder}/{file}"
+        try:
+            version = self._fs.file_times(path).modified_ms, self._fs.file_size(path)
+            known = self._files.get(rule)
+            if known is None or known.version != version:
+                content = self._fs.read_bytes(path, limit=MAX_FILE_BYTES)
+                known = self._files[rule] = _Loaded(version, load(rule, path, content))
+        except OSError as error:
+            raise InvalidConfig(f"{file} cannot be read on this broker: {error.strerror or error}") from None
+        return known.validator
+
+
+def _function(rule: str, path: str, content: bytes) -> Validator:
+    names: dict[str, Any] = {"__name__": rule, "__file__": path}
+    exec(compile(content, path, "exec"), names)  # the operator's own code, from his own folder
+    validate = names.get("validate")
+    if not callable(validate):
+        raise InvalidConfig(f"{path} has no function validate(topic, record)")
+
+    def check(topic: str, batch: ProducedBatch) -> None:
+        for record in batch.records:
+            try:
+                validate(topic, record)
+            except MemoryError:
+                raise
+            except Exception as error:
+                raise rejected(
+                    rule, topic, record.offset, f"is refused: {str(error) or type(error).__name__}"
+                ) from None
+
+    return check
+
+
+def _schema(rule: str, path: str, content: bytes) -> Validator:
+    import jsonschema_rs
+
+    def nothing_else(uri: str) -> Any:
+        raise ValueError(f"{uri} is outside of the schema")
+
+    try:
+        schema = jsonschema_rs.validator_for(json.loads(content), retriever=nothing_else, mask="the value")
+    except ValueError as error:  # also the library's own
+        pointer = "".join(f"/{part}" for part in getattr(error, "instance_path", ()))
+        location = f" (at {pointer})" if pointer else ""
+        raise InvalidConfig(f"{path} is no JSON Schema: {str(error).splitlines()[0]}{location}") from None
+
+    def check(topic: str, batch: ProducedBatch) -> None:
+        for record in batch.records:
+            if record.value is None:
+                continue
+            try:
+                found = next(schema.iter_errors(msgspec.json.decode(record.value)), None)
+            except msgspec.DecodeError:
+                raise rejected(rule, topic, record.offset, "is no JSON") from None
+            if found is not None:
+                where = "/".join(map(str, ["", *found.instance_path])) or "/"
+                raise rejected(rule, topic, record.offset, f"does not fit at {where}: {found.message}"[:1000])
+
+    return check
+
+
+class Question(msgspec.Struct, array_like=True):
+    """Batches of one partition, and the rules that they must pass."""
+
+    topic: str
+    rules: list[str]
+    data: bytes
+
+
+class Answer(msgspec.Struct, array_like=True):
+    """`message` empty = they pass."""
+
+    message: str = ""
+    details: dict[str, Any] = {}
+
+
+def judge(library: Library, data: bytes) -> bytes:
+    """A question as bytes to an answer as bytes."""
+    question = msgspec.msgpack.decode(data, type=Question)
+    try:
+        ValidatorChain(question.rules, library.find).check(question.topic, question.data, iter_headers(question.data))
+    except RejectedByValidator as error:
+        return msgspec.msgpack.encode(Answer(error.message[:2000], error.details))
+    except FlyqError as error:
+        return msgspec.msgpack.encode(Answer(error.message[:2000]))
+    return msgspec.msgpack.encode(Answer())
+
+
+def main(folder: str, seconds: str, memory: str) -> None:
+    """The process."""
+    answer(partial(judge, Library(folder)), float(seconds), int(memory))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,129 @@
+"""What compaction has before it in a log, and what keeps the rest from it: a pure account of the segments (S8)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from flyq.model.topic_config import TopicConfig
+from flyq.storage.compaction.strategy import CompactionView, segments_to_compact
+from flyq.storage.files.log_types import SegmentInfo
+
+ACTIVE = "active-segment"
+ABOVE = "above-high-watermark"
+YOUNG = "min-compaction-lag"
+TOO_LITTLE = "too-little-dirty"
+NOT_COMPACTED = "not-compacted"
+CLEAN = "clean"
+DUE = "due"
+
+
+class HeldBack(NamedTuple):
+    """Bytes that no pass may touch now, in so many segments, for a reason."""
+
+    reason: str
+    size: int
+    segments: int
+
+
+class Outlook(NamedTuple):
+    """Sizes in bytes, by whole segments. `clean` was seen by a pass; `dirty` is the rest; `cleanable` is what of it a
+    pass may clean now, `reach` all that it would read for that, in `segments`. `ratio` is what
+    min.cleanable.dirty.ratio is compared with. `due`: the topic's strategy would begin now. `free_in_ms`: when the
+    first segment that is too young will not be (-1 = none is)."""
+
+    size: int
+    clean: int
+    dirty: int
+    cleanable: int
+    reach: int
+    segments: int
+    ratio: float
+    compacted_to: int
+    tombstones_due: bool
+    held: tuple[HeldBack, ...]
+    due: bool
+    free_in_ms: int
+
+    @property
+    def may_run(self) -> bool:
+        """Would a pass that somebody asks for find something?"""
+        return self.segments > 0 and (self.cleanable > 0 or self.tombstones_due)
+
+
+def outlook_of(
+    segments: Sequence[SegmentInfo], view: CompactionView, config: TopicConfig, now_ms: int, high_watermark: int
+) -> Outlook:
+    """The account of a log: `segments` are all of it, `view` is what a choice is made of. Raises `InvalidConfig` (no
+    such strategy)."""
+    size = sum(segment.size for segment in segments)
+    if not config.compacts:
+        held = (HeldBack(NOT_COMPACTED, size, len(segments)),) if size else ()
+        return Outlook(size, 0, size, 0, 0, 0, 0.0, view.compacted_to, False, held, False, -1)
+    behind = view.segments[-1].next_offset if view.segments else segments[0].base_offset
+    rest = [segment for segment in segments if segment.base_offset >= behind]
+    sizes: dict[str, list[int]] = {}
+    for reason, segment in _reasons(rest, config, now_ms, high_watermark):
+        sizes.setdefault(reason, []).append(segment.size)
+    young = [s.max_timestamp for s in rest if _is_young(s, config, now_ms)]
+    dirty = sum(segment.size for segment in segments if segment.next_offset > view.compacted_to)
+    return Outlook(
+        size=size,
+        clean=size - dirty,
+        dirty=dirty,
+        cleanable=view.dirty_bytes,
+        reach=sum(segment.size for segment in view.segments),
+        segments=len(view.segments),
+        ratio=view.dirty_ratio,
+        compacted_to=view.compacted_to,
+        tombstones_due=view.tombstones_due,
+        held=tuple(HeldBack(reason, sum(found), len(found)) for reason, found in sizes.items() if sum(found)),
+        due=segments_to_compact(view, config, now_ms) > 0,
+        free_in_ms=max(1, min(young) + config.min_compaction_lag_ms - now_ms) if young else -1,
+    )
+
+
+def _is_young(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bool:
+    lag = config.min_compaction_lag_ms
+    return segment.sealed and lag > 0 and segment.max_timestamp > now_ms - lag
+
+
+def _reasons(
+    rest: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
+) -> Iterator[tuple[str, SegmentInfo]]:
+    """What keeps each from a pass: something of its own, or of the one before it, since passes go by the order."""
+    reason = ACTIVE
+    for segment in rest:
+        if not segment.sealed:
+            reason = ACTIVE
+        elif segment.next_offset > high_watermark:
+            reason = ABOVE
+        elif _is_young(segment, config, now_ms):
+            reason = YOUNG
+        yield reason, segment
+
+
+def verdict(found: Outlook, config: TopicConfig) -> tuple[str, str]:
+    """(state, a sentence): what will become of a log whose compaction nobody hinders."""
+    if not config.compacts:
+        return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"
+    if found.due:
+        return DUE, "the next round of upkeep begins with it" + (
+            ": tombstones have had their time" if found.tombstones_due and not found.cleanable else ""
+        )
+    if found.cleanable:
+        return TOO_LITTLE, (
+            f"{found.ratio:.2f} of what may be compacted is dirty, "
+            f"min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
+        )
+    reasons = [held.reason for held in found.held]
+    if ABOVE in reasons:
+        return ABOVE, "what is dirty stands above the high watermark: replicas have to catch up"
+    if YOUNG in reasons:
+        return (
+            YOUNG,
+            f"what is dirty is too young: some of it may be compacted in {found.free_in_ms / 1000:,.0f} s",
+        )
+    if ACTIVE in reasons:
+        return ACTIVE, "what is dirty is in the active segment, which segment.bytes or segment.ms closes"
+    return CLEAN, "nothing is dirty"

@@ -1,0 +1,248 @@
+"""One pass of compaction over a log: learn the keys of its dirty part, write its segments anew beside the old (S8).
+
+It runs in a worker, for minutes if need be, and locks nothing: sealed segments below the high watermark never change
+but by a swap, of which there is one at a time. What it wrote is put in place by `Log.swap`, which sees whether the log
+is still the one that was read. Memory: the key map, and one batch.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Callable, Collection, Container, Iterator, Sequence
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptBatch, StorageFull, UnsupportedCodec
+from flyq.records.header import MAGIC, BatchHeader
+from flyq.records.reader import decode_columns, record_offsets
+from flyq.storage.compaction.key_map import MOST_SPAN, KeyMap, slots_for
+from flyq.storage.compaction.record_filter import Thinner
+from flyq.storage.compaction.strategy import fits
+from flyq.storage.compaction.swap_writer import SwapWriter
+from flyq.storage.files.failures import storage_error
+from flyq.storage.log.recovered import epoch_check
+from flyq.storage.segment.epochs import LeaderEpochCache
+from flyq.storage.segment.scan import Damage, scan
+from flyq.storage.segment.segment import Segment, corrupt
+
+_MOST_OFFSETS = 2**31
+"""Of one segment: its relative offsets fit 32 bits."""
+
+
+class Abandoned(Exception):
+    """What the pass reads is not part of the log any more, or the broker stops."""
+
+
+class PassSource(msgspec.Struct, frozen=True):
+    """The log as it is when a pass begins. `segments` are those that it may touch; tombstones below `expired` go;
+    `protected` are base offsets of the last batches of its producers; `free_bytes` must stay on the disk."""
+
+    fs: FileSystem
+    folder: str
+    segments: tuple[Segment, ...]
+    generation: int
+    epochs: LeaderEpochCache
+    compacted_to: int
+    log_start: int
+    expired: int
+    protected: Collection[int]
+    evicted_producers: Container[int]
+    segment_bytes: int
+    free_bytes: int
+    new_segment: Callable[[int], Segment]
+
+
+class Prepared(msgspec.Struct, eq=False):
+    """A segment that is to take the place of its `sources`: on the disk under its `.swap` names. `horizon`: behind the
+    last tombstone that was removed because its time was over, 0 = none was. `swapped` is None until it was tried."""
+
+    sources: tuple[Segment, ...]
+    segment: Segment
+    generation: int
+    horizon: int
+    swapped: bool | None = None
+
+
+class PassReport(msgspec.Struct):
+    """What a pass did. Bytes before and after are those of the segments that were replaced."""
+
+    read_bytes: int = 0
+    written_bytes: int = 0
+    records_before: int = 0
+    records_after: int = 0
+    keys: int = 0
+    segments_before: int = 0
+    segments_after: int = 0
+    size_before: int = 0
+    size_after: int = 0
+
+
+class CompactionPass:
+    """`learn`, then every `Prepared` of `rewrite` is swapped in before the next one is asked for, then `Log.compacted`.
+
+    `budget` bounds the bytes of the key map: with more keys the pass covers a part of the dirty section, and the next
+    one goes on behind it. `pace` is told how many bytes were read or written; it may wait, and may raise `Abandoned`.
+    Methods raise `Abandoned`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`."""
+
+    def __init__(self, source: PassSource, budget: int, salt: bytes, pace: Callable[[int], None]) -> None:
+        self.source = source
+        self.report = PassReport()
+        self.last_tombstone = -1
+        """Offset of the last one that stays."""
+        self.below = max(source.compacted_to, source.segments[0].base_offset)
+        """Every key below it is known to be superseded or not."""
+        self._pace = pace
+        span = min(max(source.segments[-1].next_offset - self.below, 0), MOST_SPAN - 1)
+        self._map = KeyMap(self.below, slots_for(budget, span), salt)
+
+    @property
+    def generation(self) -> int:
+        """That of the log when the pass began."""
+        return self.source.generation
+
+    @property
+    def expired(self) -> int:
+        """Tombstones below it are removed."""
+        return self.source.expired
+
+    # -- the keys -------------------------------------------------------------------------------------------
+
+    def learn(self) -> None:
+        """Read the dirty part, as far as its keys fit; `below` is where that ends."""
+        start = self.below
+        for segment in self.source.segments:
+            if segment.next_offset <= start:
+                continue
+            for header, batch in self._batches(segment, max(start, segment.base_offset)):
+                if header.next_offset - start >= MOST_SPAN:
+                    return
+                newest = _newest(header, batch)
+                if not self._map.has_room(len(newest)):
+                    if not len(self._map):
+                        raise ValueError(f"the key map of {self._map.size} bytes does not hold one batch's keys")
+                    return
+                self._map.put(newest)
+                self.report.keys = len(self._map)
+                self.below = header.next_offset
+
+    # -- the segments ---------------------------------------------------------------------------------------
+
+    def rewrite(self) -> Iterator[Prepared]:
+        """One new segment after the other. Neighbours that have become small share one; a segment of which nothing goes
+        is not written again, unless it shares one."""
+        left = [segment for segment in self.source.segments if segment.base_offset < self.below]
+        while left:
+            sources, prepared = self._prepare(left)
+            del left[: len(sources)]
+            if prepared is not None:
+                yield prepared
+
+    def _prepare(self, left: list[Segment]) -> tuple[list[Segment], Prepared | None]:
+        """The oldest of `left`, as many as fit into one new segment; and that, if there is one."""
+        source, sources = self.source, left[:1]
+        thinner = Thinner(
+            self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
+        )
+        writer = SwapWriter(source.fs, source.folder, left[0], source.new_segment(left[0].base_offset), self._wrote)
+        try:
+            while True:
+                self._check_room(sources[-1])
+                for header, batch in self._batches(sources[-1], sources[-1].base_offset):
+                    for written in thinner.feed(header, batch):
+                        writer.add(written)
+                following = left[len(sources) : len(sources) + 1]
+                if not following or not fits(
+                    following[0].info, writer.size, left[0].base_offset, source.segment_bytes, _MOST_OFFSETS
+                ):
+                    break
+                writer.join()
+                sources += following
+            for written in thinner.end():
+                writer.add(written)
+            fresh = writer.finish()
+        except OSError as error:
+            with contextlib.suppress(OSError):
+                writer.abandon()
+            if sources[0].retired:  # the folder may be gone with the partition
+                raise Abandoned from None
+            raise storage_error(error, f"compacting {source.folder}") from error
+        except BaseException:
+            writer.abandon()
+            raise
+        self.last_tombstone = max(self.last_tombstone, thinner.last_tombstone)
+        self._count(sources, thinner, fresh)
+        if fresh is None:
+            return sources, None
+        return sources, Prepared(tuple(sources), fresh, source.generation, thinner.horizon)
+
+    def _check_room(self, segment: Segment) -> None:
+        """A disk must not be filled by what is to give room: old and new lie there together."""
+        wanted = segment.size
+        free = self.source.fs.disk_usage(self.source.folder).free
+        if free < wanted + self.source.free_bytes:
+            raise StorageFull(
+                f"compacting {self.source.folder} needs {wanted} bytes beside {self.source.free_bytes} that are kept "
+                f"free; the disk has {free}"
+            )
+
+    def _count(self, sources: Sequence[Segment], thinner: Thinner, fresh: Segment | None) -> None:
+        report = self.report
+        report.records_before += thinner.records_before
+        report.records_after += thinner.records_after
+        if fresh is not None:
+            report.segments_before += len(sources)
+            report.segments_after += 1
+            report.size_before += sum(segment.size for segment in sources)
+            report.size_after += fresh.size
+
+    def _wrote(self, size: int) -> None:
+        self.report.written_bytes += size
+        self._pace(size)
+
+    # -- reading --------------------------------------------------------------------------------------------
+
+    def _batches(self, segment: Segment, start: int) -> Iterator[tuple[BatchHeader, memoryview]]:
+        """The batches that begin at `start` or behind, verified (S5)."""
+        check = epoch_check(self.source.epochs)
+        try:
+            place = segment.locate(start)
+            expected = segment.base_offset + place.relative
+            for position, fields, batch in scan(segment.file(), place.position, segment.size, expected):
+                header = BatchHeader(*fields)
+                if reason := check(fields):
+                    raise Damage(position, header.base_offset, reason)
+                self.report.read_bytes += len(batch)
+                self._pace(len(batch))
+                if segment.retired:
+                    raise Abandoned
+                if header.base_offset >= start:
+                    yield header, batch
+        except Damage as damage:
+            if segment.retired:
+                raise Abandoned from None
+            raise corrupt(segment, damage.offset, str(damage)) from None
+        except FileNotFoundError:
+            if segment.retired:
+                raise Abandoned from None
+            raise corrupt(segment, segment.base_offset, "its file is missing") from None
+        except OSError as error:
+            if error.errno == errno.EIO:
+                raise corrupt(segment, segment.base_offset, f"the disk cannot read it: {error}") from error
+            raise storage_error(error, f"reading {segment.path}") from error
+
+
+def _newest(header: BatchHeader, batch: memoryview) -> dict[bytes, int]:
+    """The newest offset of each key of a batch. One that cannot be decoded has none."""
+    if not header.record_count or header.magic != MAGIC:
+        return {}
+    try:
+        columns = decode_columns(batch, header)
+    except (CorruptBatch, UnsupportedCodec):
+        return {}
+    if columns.keys is None:
+        return {}
+    newest = dict(zip(columns.keys, record_offsets(header, columns), strict=True))
+    newest.pop(None, None)
+    return newest  # type: ignore[return-value]

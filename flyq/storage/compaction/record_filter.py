@@ -1,0 +1,159 @@
+"""Which records stay, and in which batches: compaction of a run of batches, without I/O (S8).
+
+- a record goes when its key has a newer one, or when it is a tombstone whose time is over
+- a batch that keeps some keeps its offsets, leader epoch and producer's fields; one that keeps none becomes a hole, and
+  neighbouring holes of one leader epoch become one, so batches cover the log densely for ever
+- the last batches of a producer that is remembered stay as batches, if empty ones (P2)
+- records without a key, and batches that cannot be decoded, stay as they are
+
+What stands at or behind `below` is not looked at.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Sequence
+from typing import NamedTuple
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch, UnsupportedCodec
+from flyq.records.builder import hole_batch
+from flyq.records.header import CONTROL, MAGIC, TRANSACTIONAL, BatchHeader
+from flyq.records.reader import decode_columns, record_offsets
+from flyq.records.thinning import emptied_batch, thin_batch
+from flyq.storage.compaction.key_map import KeyMap
+
+_LONGEST_HOLE = 2**31 - 1
+
+
+class Written(NamedTuple):
+    """A batch of the compacted log. `unchanged`: it stands in the source, byte for byte."""
+
+    base_offset: int
+    next_offset: int
+    max_timestamp: int
+    data: Buffer
+    unchanged: bool
+
+
+class Thinner:
+    """For one run of batches in their order: `feed` each, then `end`. Each gives what is written.
+
+    `newest` has the newest offset of each key between `compacted_to` and `below`; tombstones below `expired` go;
+    `protected` are base offsets of batches that must not become holes; no hole reaches across `log_start`. Batches of
+    `evicted` producers keep their headers too, or a replica that catches up would take a retry for a new batch."""
+
+    def __init__(
+        self,
+        newest: KeyMap,
+        below: int,
+        expired: int,
+        protected: Collection[int],
+        log_start: int = 0,
+        evicted: Container[int] = (),
+    ) -> None:
+        self.records_before = self.records_after = 0
+        self.horizon = 0
+        """Behind the last tombstone that was removed because its time was over; 0 = none was."""
+        self.last_tombstone = -1
+        """Offset of the last one that stays."""
+        self._newest = newest
+        self._below = below
+        self._expired = expired
+        self._protected = protected
+        self._evicted = evicted
+        self._log_start = log_start
+        self._hole: tuple[int, int, int] | None = None
+        """First offset, offset behind, leader epoch."""
+        self._as_it_was: Buffer | None = None
+        """The hole's bytes, if it is one that stands in the source."""
+
+    def feed(self, header: BatchHeader, batch: memoryview) -> list[Written]:
+        """The next batch, whose checksum was verified. Raises `RecordTooLarge`."""
+        if header.base_offset >= self._below:
+            return self._put(header, batch, unchanged=True)
+        if header.is_hole:
+            return self._dig(header, bytes(batch))
+        if header.record_count == 0:
+            if self._keeps_header(header):
+                return self._put(header, batch, unchanged=True)
+            return self._dig(header)
+        self.records_before += header.record_count
+        if header.magic != MAGIC or header.attributes & (CONTROL | TRANSACTIONAL):
+            self.records_after += header.record_count
+            return self._put(header, batch, unchanged=True)
+        return self._thin(header, batch)
+
+    def _thin(self, header: BatchHeader, batch: memoryview) -> list[Written]:
+        try:
+            columns = decode_columns(batch, header)
+        except (CorruptBatch, UnsupportedCodec):  # only its producer can explain it
+            self.records_after += header.record_count
+            return self._put(header, batch, unchanged=True)
+        keys, values = columns.keys, columns.values
+        if keys is None:
+            self.records_after += header.record_count
+            return self._put(header, batch, unchanged=True)
+        offsets = record_offsets(header, columns)
+        newest = self._newest.newest(keys)
+        kept = [i for i, offset in enumerate(offsets) if newest[i] <= offset]
+        if None in values:
+            kept = self._without_expired(kept, offsets, keys, values)
+        self.records_after += len(kept)
+        if len(kept) == header.record_count:
+            return self._put(header, batch, unchanged=True)
+        if kept:
+            thin = thin_batch(header, columns, kept)
+            return self._put(header, thin, max_timestamp=int.from_bytes(thin[35:43], "big"))
+        if self._keeps_header(header):
+            return self._put(header, emptied_batch(header))
+        return self._dig(header)
+
+    def _keeps_header(self, header: BatchHeader) -> bool:
+        return header.base_offset in self._protected or header.producer_id in self._evicted
+
+    def _without_expired(
+        self,
+        kept: list[int],
+        offsets: Sequence[int],
+        keys: list[bytes | None],
+        values: list[bytes | None],
+    ) -> list[int]:
+        left = []
+        for i in kept:
+            if values[i] is None and keys[i] is not None:
+                if offsets[i] < self._expired:
+                    self.horizon = max(self.horizon, offsets[i] + 1)
+                    continue
+                self.last_tombstone = max(self.last_tombstone, offsets[i])
+            left.append(i)
+        return left
+
+    def _put(
+        self, header: BatchHeader, data: Buffer, *, unchanged: bool = False, max_timestamp: int = -1
+    ) -> list[Written]:
+        timestamp = header.max_timestamp if max_timestamp < 0 else max_timestamp
+        return [*self.end(), Written(header.base_offset, header.next_offset, timestamp, data, unchanged)]
+
+    def _dig(self, header: BatchHeader, found: bytes | None = None) -> list[Written]:
+        """The batch's offsets hold nothing any more."""
+        hole, out = self._hole, []
+        if hole is not None and (
+            hole[2] != header.leader_epoch
+            or header.base_offset == self._log_start
+            or header.next_offset - hole[0] > _LONGEST_HOLE
+        ):
+            out = self.end()
+            hole = None
+        first = header.base_offset if hole is None else hole[0]
+        self._hole = (first, header.next_offset, header.leader_epoch)
+        self._as_it_was = found if hole is None else None
+        return out
+
+    def end(self) -> list[Written]:
+        """The hole that is still open."""
+        if self._hole is None:
+            return []
+        first, following, epoch = self._hole
+        self._hole = None
+        data = self._as_it_was or hole_batch(first, following - 1, epoch)
+        return [Written(first, following, 0, data, self._as_it_was is not None)]

@@ -1,0 +1,74 @@
+"""A compacted segment takes the place of those it was made from; a crash at any moment leaves the old or the new, whole
+(S8).
+
+The new files lie beside the old ones under `.swap` names, on the disk, before the log's state names the swap as
+pending; from then on it is only finished, by who began it or by the next start. Everything here may be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flyq.host.filesystem import FileSystem, write_new
+from flyq.storage.producers.snapshot import snapshot_offsets, snapshot_path
+from flyq.storage.segment.index_format import OFFSETS, TIMES
+from flyq.storage.segment.scan import BASE, COUNT, DELTA, Damage, scan
+from flyq.storage.segment.segment import LOG_SUFFIX, SEGMENT_SUFFIXES, stem_of
+
+SWAP_SUFFIX = ".swap"
+_DIGITS = 20
+
+
+def write_indexes(fs: FileSystem, stem: str, files: tuple[bytes, bytes]) -> None:
+    """The sealed offset and time index of a segment that is to be swapped in, on the disk once the folder is synced.
+    Raises `OSError`."""
+    for kind, data in zip((OFFSETS, TIMES), files, strict=True):
+        write_new(fs, stem + kind.suffix + SWAP_SUFFIX, data)
+
+
+def drop_swap_files(fs: FileSystem, stem: str) -> None:
+    """A swap that is not done: its files are in nobody's way, and go. Raises `OSError`."""
+    for suffix in SEGMENT_SUFFIXES:
+        fs.unlink(stem + suffix + SWAP_SUFFIX)
+
+
+def put_in_place(fs: FileSystem, folder: str, base: int, end: int) -> None:
+    """The swap itself: the files get their names, then all segments between `base` and `end` go, with the producer
+    snapshots that only they needed; durable when this returns. Raises `OSError`."""
+    stem = stem_of(folder, base)
+    if fs.exists(stem + LOG_SUFFIX + SWAP_SUFFIX):
+        for suffix in reversed(SEGMENT_SUFFIXES):  # the log file last: where it is in place all are
+            if fs.exists(stem + suffix + SWAP_SUFFIX):
+                fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
+        fs.sync_dir(folder)
+    names = fs.list_dir(folder)
+    for name in names:
+        if name.endswith(SEGMENT_SUFFIXES) and base < _offset_of(name) < end:
+            fs.unlink(f"{folder}/{name}")
+    for offset in snapshot_offsets(names):
+        if base < offset < end:
+            fs.unlink(snapshot_path(folder, offset))
+    fs.sync_dir(folder)
+
+
+def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
+    """Behind the last batch of the sealed segments that has fewer records than offsets: what a lost state file said of
+    compaction, at the most. Damage ends the search of a segment: who opens the log meets it too. Raises `OSError`."""
+    end = 0
+    for base in bases:
+        file = fs.open_read(stem_of(folder, base) + LOG_SUFFIX)
+        try:
+            for _, fields, _ in scan(file, 0, file.size(), base, verify=False):
+                if fields[COUNT] <= fields[DELTA]:
+                    end = fields[BASE] + fields[DELTA] + 1
+        except Damage:
+            continue
+        finally:
+            file.close()
+    return end
+
+
+def _offset_of(name: str) -> int:
+    """The number that a file's name begins with, -1 = it does not."""
+    stem = name.partition(".")[0]
+    return int(stem) if len(stem) == _DIGITS and stem.isascii() and stem.isdigit() else -1

@@ -1,0 +1,123 @@
+"""Writes a compacted segment under its `.swap` names, with its index.
+
+As long as all batches are those of the one segment that it is made of, nothing is written: a segment of which nothing
+goes stays as it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from flyq.host.filesystem import Buffer, File, FileSystem
+from flyq.model.limits import MIB
+from flyq.storage.compaction.record_filter import Written
+from flyq.storage.compaction.swap import SWAP_SUFFIX, drop_swap_files, write_indexes
+from flyq.storage.segment.active_index import ActiveIndex
+from flyq.storage.segment.segment import LOG_SUFFIX, Segment
+
+_PIECE = MIB
+_SYNC_EVERY = 32 * MIB
+"""Small flushes on the way: one of a GiB would keep those of appends waiting."""
+
+
+class SwapWriter:
+    """`add` all batches of `source`, and after each `join` those of the segment that follows; then `finish` or
+    `abandon`. `fresh` is an empty segment of the same base offset. All raise `OSError`."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        folder: str,
+        source: Segment,
+        fresh: Segment,
+        wrote: Callable[[int], None],
+    ) -> None:
+        self._fs = fs
+        self._folder = folder
+        self._source: Segment | None = source
+        """Not None: all so far is as it stands there."""
+        self._segment = fresh
+        self._wrote = wrote
+        self._file: File | None = None
+        self._pieces: list[Buffer] = []
+        self._waiting = 0
+        self._unsynced = 0
+
+    @property
+    def size(self) -> int:
+        """Bytes of all batches so far."""
+        return self._segment.size
+
+    def join(self) -> None:
+        """Another segment's batches follow: it becomes one with this."""
+        if self._source is not None:
+            self._copy(self._source, self._segment.size)
+            self._source = None
+
+    def add(self, written: Written) -> None:
+        """The next batch."""
+        segment, size = self._segment, len(written.data)
+        if not written.unchanged:
+            self.join()
+        segment.note(segment.size, written.base_offset, written.max_timestamp)
+        segment.grow(size, written.next_offset)
+        if self._source is None:
+            self._put(written.data)
+
+    def _copy(self, source: Segment, size: int) -> None:
+        """What stood before the first batch that changes."""
+        at = 0
+        while at < size:
+            piece = source.file().pread(min(_PIECE, size - at), at)
+            if not piece:
+                raise FileNotFoundError(2, "the segment has become shorter", source.path)
+            self._put(piece)
+            at += len(piece)
+
+    def _put(self, data: Buffer) -> None:
+        self._pieces.append(data)
+        self._waiting += len(data)
+        if self._waiting >= _PIECE:
+            self._write()
+
+    def _write(self) -> None:
+        if self._file is None:
+            path = self._segment.stem + LOG_SUFFIX + SWAP_SUFFIX
+            self._fs.unlink(path)
+            self._file = self._fs.open_append(path, exclusive=True)
+        if not self._pieces:
+            return
+        data = b"".join(self._pieces)
+        if self._file.append([data]) != len(data):
+            raise OSError(28, "short write", self._file.path)
+        self._pieces.clear()
+        self._waiting = 0
+        self._unsynced += len(data)
+        if self._unsynced >= _SYNC_EVERY:
+            self._file.sync()
+            self._unsynced = 0
+        self._wrote(len(data))
+
+    def finish(self) -> Segment | None:
+        """The segment, sealed and durable under its `.swap` names; None when nothing has changed."""
+        if self._source is not None:
+            return None
+        self._write()
+        assert self._file is not None
+        self._file.sync()
+        self._file.close()
+        segment = self._segment
+        index = segment.index
+        assert isinstance(index, ActiveIndex)
+        write_indexes(self._fs, segment.stem, index.sealed(segment.footer(index)))
+        self._fs.sync_dir(self._folder)
+        segment.suffix = LOG_SUFFIX + SWAP_SUFFIX
+        segment.mark_synced()
+        segment.sealed_with(index)
+        return segment
+
+    def abandon(self) -> None:
+        """Leave nothing."""
+        if self._file is not None:
+            self._file.close()
+            drop_swap_files(self._fs, self._segment.stem)

@@ -1,0 +1,1 @@
+"""The broker's data directory: manifest, markers and checkpoints."""

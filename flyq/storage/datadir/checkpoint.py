@@ -1,0 +1,53 @@
+"""The broker's checkpoint: recovery point and high watermark of every log, in one file.
+
+It only saves work at the next start. A log keeps its own state too, so a missing, damaged or old checkpoint means a
+longer scan, never a refusal; a point of another generation (the log was truncated since) is not used by the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState
+from flyq.model.ids import PartitionId
+from flyq.storage.files.checked_file import read_checked, write_checked
+from flyq.storage.files.log_types import RecoveryPoint
+
+CHECKPOINT_FILE = "checkpoint"
+_KIND = b"FQCP"
+_FIELDS = 6
+
+
+class Checkpoint(NamedTuple):
+    """What was read; `note` says why it is empty, if that is worth telling."""
+
+    points: dict[PartitionId, RecoveryPoint]
+    note: str = ""
+
+
+def write_checkpoint(fs: FileSystem, data_dir: str, points: Mapping[PartitionId, RecoveryPoint]) -> None:
+    """Replace the file durably. Raises `OSError`."""
+    content = [
+        [*partition, point.offset, point.high_watermark, point.high_watermark_epoch, point.generation]
+        for partition, point in sorted(points.items())
+    ]
+    write_checked(fs, f"{data_dir}/{CHECKPOINT_FILE}", _KIND, content)
+
+
+def read_checkpoint(fs: FileSystem, data_dir: str) -> Checkpoint:
+    """All points, or none. Raises `OSError` only when the disk fails."""
+    path = f"{data_dir}/{CHECKPOINT_FILE}"
+    try:
+        content = read_checked(fs, path, _KIND)
+    except FileNotFoundError:
+        return Checkpoint({})
+    except CorruptState as error:
+        return Checkpoint({}, f"{error.message}; logs are recovered from their own state")
+    points: dict[PartitionId, RecoveryPoint] = {}
+    for entry in content if isinstance(content, list) else [None]:
+        if not isinstance(entry, list) or len(entry) != _FIELDS or any(type(x) is not int or x < 0 for x in entry):
+            return Checkpoint({}, f"{path} does not hold recovery points; logs are recovered from their own state")
+        points[PartitionId(entry[0], entry[1])] = RecoveryPoint(*entry[2:])
+    return Checkpoint(points)

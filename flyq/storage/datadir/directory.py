@@ -1,0 +1,173 @@
+"""The data folder itself: lock, `flyq.meta`, and what lies in it.
+
+The layout is described in docs/file-formats.md. Unknown entries are left alone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem, FolderLock
+from flyq.model.errors import CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
+from flyq.storage.datadir.directory_names import NEW_SUFFIX, PARTITION_NAME, TEMPORARY_NAME, removed_name, with_suffix
+from flyq.storage.files.checked_file import read_checked, write_checked
+from flyq.storage.files.failures import DISK_FULL_ADVICE, is_full
+from flyq.storage.files.identity import META_FILE as PARTITION_META
+from flyq.storage.segment.torn_tail import CUT_SUFFIX
+
+FOLDER_META = "flyq.meta"
+SET_ASIDE = "set-aside"
+FORMAT_VERSION = 1
+"""Of everything under the data folder. A newer one is refused before anything is touched."""
+
+_KIND = b"FQDF"
+_NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
+
+
+class FolderMeta(msgspec.Struct, frozen=True):
+    """Whose data folder it is. Fields may be added; `format_version` rises when an older FlyQ must not read on."""
+
+    format_version: int
+    cluster_id: str
+    broker_id: int
+
+
+def read_folder_meta(fs: FileSystem, data_dir: str) -> FolderMeta | None:
+    """`flyq.meta`; None for a folder that FlyQ has not used. Raises `CorruptState` when it is damaged or of a newer
+    FlyQ, `StorageFailed` when the disk fails."""
+    path = f"{data_dir}/{FOLDER_META}"
+    try:
+        content = read_checked(fs, path, _KIND)
+    except FileNotFoundError:
+        return None
+    except CorruptState as error:
+        raise CorruptState(f"{error.message}; restore {path} from a backup of this folder") from None
+    except OSError as error:
+        raise StorageFailed(f"{path} cannot be read: {error}; check the disk") from error
+    version = content.get("format_version") if isinstance(content, dict) else None
+    if isinstance(version, int) and version > FORMAT_VERSION:
+        raise CorruptState(
+            f"{data_dir} has data format {version}, written by a newer FlyQ; this one knows formats up to "
+            f"{FORMAT_VERSION}: start the newer version, or this one with another folder"
+        )
+    try:
+        return msgspec.convert(content, FolderMeta)
+    except msgspec.ValidationError as error:
+        raise CorruptState(f"{path} does not fit: {error}; restore it from a backup of this folder") from None
+
+
+def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> bool:
+    """Is the folder in use already (True) or new (False)? Raises `ForeignFolder` when it belongs to another cluster
+    or broker, `CorruptState` when partitions lie in it without a `flyq.meta`."""
+    meta = read_folder_meta(fs, data_dir)
+    if meta is None:
+        for name in partition_folders(fs, data_dir):
+            if fs.exists(f"{data_dir}/{name}/{PARTITION_META}"):
+                raise CorruptState(
+                    f"{data_dir} holds partitions ({name}) but no {FOLDER_META}: restore that file from a backup, "
+                    "or keep this directory and start with another one"
+                )
+        return False
+    if meta.cluster_id != cluster_id or meta.broker_id != broker_id:
+        raise ForeignFolder(
+            f"{data_dir} belongs to broker {meta.broker_id} of cluster {meta.cluster_id}; this is broker {broker_id} "
+            f"of cluster {cluster_id}: start it with its own folder"
+        )
+    return True
+
+
+def write_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
+    """Durably; the last step of setting up a new folder."""
+    meta = FolderMeta(FORMAT_VERSION, cluster_id, broker_id)
+    write_checked(fs, f"{data_dir}/{FOLDER_META}", _KIND, msgspec.to_builtins(meta))
+
+
+def lock_data_folder(fs: FileSystem, data_dir: str) -> FolderLock:
+    """Create it if need be and lock it. Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`,
+    `StorageFailed`."""
+    with translated(f"opening data folder {data_dir}", data_dir):
+        fs.make_dirs(data_dir)
+        return fs.lock_folder(data_dir)
+
+
+@contextmanager
+def translated(what: str, data_dir: str) -> Iterator[None]:
+    """Turn `OSError` into the engine's errors (S3)."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in _NOT_WRITABLE:
+            raise ReadOnlyFolder(
+                f"{data_dir} cannot be written ({error.strerror}): mount it writable or give this user the right"
+            ) from error
+        if is_full(error):
+            raise StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}") from error
+        raise StorageFailed(f"{what} failed: {error}; check the disk") from error
+
+
+def partition_folders(fs: FileSystem, data_dir: str) -> list[str]:
+    """Names of folders that look like partitions."""
+    names = [name for name in fs.list_dir(data_dir) if PARTITION_NAME.match(name)]
+    return [name for name in names if fs.is_dir(f"{data_dir}/{name}")]
+
+
+def discard_folders(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, int]]) -> None:
+    """Delete partition folders, named with their topic's id. Once the renames that come first are durable, nobody finds
+    them again; `purge_removed` finishes what a crash leaves. One that is not there is fine. Raises `OSError`."""
+    doomed = []
+    for name, topic_id in folders:
+        target = f"{data_dir}/{removed_name(name, topic_id)}"
+        fs.remove_tree(target)
+        with contextlib.suppress(FileNotFoundError):  # somebody has removed it: what was asked for
+            fs.rename(f"{data_dir}/{name}", target)
+            doomed.append(target)
+    if doomed:
+        fs.sync_dir(data_dir)
+    for target in doomed:
+        fs.remove_tree(target)
+
+
+def purge_removed(fs: FileSystem, data_dir: str) -> int:
+    """Delete partly created and partly deleted directories, and return their number.
+
+    Raises:
+        OSError: One could not be deleted. The others have been.
+    """
+    count, failure = 0, None
+    for name in filter(TEMPORARY_NAME.match, fs.list_dir(data_dir)):
+        path = f"{data_dir}/{name}"
+        try:
+            # The broker never writes records to a `.new` directory, so one that has any is an operator's copy.
+            if fs.is_dir(path) and not (name.endswith(NEW_SUFFIX) and holds_records(fs, path)):
+                fs.remove_tree(path)
+                count += 1
+        except OSError as error:
+            failure = failure or OSError(error.errno, error.strerror or str(error), path)
+    if failure is not None:
+        raise failure
+    return count
+
+
+def holds_records(fs: FileSystem, folder: str) -> bool:
+    """Does a partition folder hold any byte of a log?"""
+    names = [name for name in fs.list_dir(folder) if name.endswith(".log") or CUT_SUFFIX in name]
+    return any(fs.file_size(f"{folder}/{name}") for name in names)
+
+
+def set_folder_aside(fs: FileSystem, data_dir: str, name: str) -> str:
+    """Move a folder to `set-aside/` under a free name, durably; returns the new path. Its bytes are kept for an
+    operator; nothing there is ever opened. Raises `OSError`."""
+    shelf = f"{data_dir}/{SET_ASIDE}"
+    fs.make_dirs(shelf)
+    number = 1
+    while fs.exists(target := f"{shelf}/" + with_suffix(name, f".{number}")):
+        number += 1
+    fs.rename(f"{data_dir}/{name}", target)
+    fs.sync_dir(shelf)
+    fs.sync_dir(data_dir)
+    return target

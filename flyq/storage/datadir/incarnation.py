@@ -1,0 +1,126 @@
+"""One life of a broker, from start to stop: incarnation, clean shutdown, and what the last life may have lost (B1,
+B3, B4).
+
+`incarnation` holds the number and boot identity of the current life; `clean-shutdown` holds them again when that life
+ended in order. The order at start makes a second crash at any point at least as careful as the first: lossy set
+durable, then the new incarnation, which the clean file no longer fits. That goes last: a start that finds no room, and
+is made again, must still see that the stop was clean.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState
+from flyq.model.ids import PartitionId
+from flyq.storage.datadir.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE, Marker
+from flyq.storage.files.checked_file import read_checked, write_checked
+
+INCARNATION_FILE = "incarnation"
+CLEAN_FILE = "clean-shutdown"
+_KIND = b"FQLF"
+
+
+MAX_TRIED = 1000
+"""Lives remembered that no Register was seen applied of; the oldest are forgotten beyond it, and the register that
+forgets one judges the data folder too strictly, never too mildly."""
+
+
+class Life(msgspec.Struct, frozen=True):
+    """A life's number and nonce, and the boot and mount in which it ran. `tried`: (incarnation, nonce) of every life
+    since the last Register seen applied, this one included (B1)."""
+
+    incarnation: int = 0
+    boot: str = ""
+    nonce: bytes = b""
+    tried: tuple[tuple[int, bytes], ...] = ()
+
+
+class BrokerLife:
+    """The running life. Methods raise `OSError`; not thread-safe, the manager serialises."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        data_dir: str,
+        owned: Collection[PartitionId],
+        random_bytes: Callable[[int], bytes] = secrets.token_bytes,
+    ) -> None:
+        """Judge the life before (B3) and begin the next one."""
+        self._fs = fs
+        self._random_bytes = random_bytes
+        self._data_dir = data_dir
+        self._boot = fs.boot_identity(data_dir)
+        self.notes: list[str] = []
+        before, ended = self._read(INCARNATION_FILE), self._read(CLEAN_FILE)
+        self.previous = before.incarnation
+        self.was_clean = before.incarnation > 0 and ended == before
+        self.unflushed = Marker(fs, data_dir, UNFLUSHED_FILE, owned)
+        self.lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
+        self.damaged = Marker(fs, data_dir, DAMAGED_FILE, owned)
+        for marker in (self.unflushed, self.lossy, self.damaged):
+            if marker.damaged:
+                self.notes.append(f"{marker.path} is damaged: every partition is treated as listed in it")
+        cache_survived = before.boot == self._boot
+        lost = frozenset() if self.was_clean or cache_survived else self.unflushed.partitions
+        self.lossy.add(lost)
+        self._life = before
+        self.raise_incarnation(0)
+        self._remove_clean_file()
+
+    @property
+    def incarnation(self) -> int:
+        """The number of this life."""
+        return self._life.incarnation
+
+    @property
+    def nonce(self) -> bytes:
+        """Tells this life from another of the same number (a restored backup)."""
+        return self._life.nonce
+
+    @property
+    def tried(self) -> tuple[tuple[int, bytes], ...]:
+        """What Register names (B1)."""
+        return self._life.tried
+
+    def raise_incarnation(self, above: int) -> int:
+        """Make a number durable that is larger than `above` and than all before, with a new nonce (B1); returns it."""
+        number = max(self._life.incarnation, above) + 1
+        nonce = self._random_bytes(16)
+        tried = (*self._life.tried, (number, nonce))[-MAX_TRIED:]
+        self._replace(Life(number, self._boot, nonce, tried))
+        return number
+
+    def registered(self) -> None:
+        """The Register of this life was seen applied: those before it cannot be any more."""
+        self._replace(msgspec.structs.replace(self._life, tried=((self.incarnation, self.nonce),)))
+
+    def end_cleanly(self) -> None:
+        """B4: everything is flushed and closed; the last write of this life."""
+        self._write(CLEAN_FILE, self._life)
+
+    def _replace(self, life: Life) -> None:
+        self._write(INCARNATION_FILE, life)
+        self._life = life
+
+    def _remove_clean_file(self) -> None:
+        self._fs.unlink(f"{self._data_dir}/{CLEAN_FILE}")
+        self._fs.sync_dir(self._data_dir)
+
+    def _write(self, name: str, life: Life) -> None:
+        write_checked(self._fs, f"{self._data_dir}/{name}", _KIND, msgspec.to_builtins(life, builtin_types=(bytes,)))
+
+    def _read(self, name: str) -> Life:
+        """A damaged file counts as absent: the life before then ended uncleanly in another boot."""
+        path = f"{self._data_dir}/{name}"
+        try:
+            return msgspec.convert(read_checked(self._fs, path, _KIND), Life, builtin_types=(bytes,))
+        except FileNotFoundError:
+            return Life()
+        except (CorruptState, msgspec.ValidationError):
+            self.notes.append(f"{path} is damaged and not used: the last stop counts as a crash of the machine")
+            return Life()

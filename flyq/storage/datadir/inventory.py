@@ -1,0 +1,91 @@
+"""What lies in the data folder: partition folders by their identity; what cannot be this cluster's is set aside."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState, ForeignFolder
+from flyq.model.ids import PartitionId
+from flyq.storage.datadir.directory import check_folder_meta, partition_folders, set_folder_aside, write_folder_meta
+from flyq.storage.datadir.directory_names import qualified_name
+from flyq.storage.datadir.manifest import REBUILD_FILE, Manifest
+from flyq.storage.files.identity import PartitionIdentity, read_identity
+
+
+class ForeignReport(NamedTuple):
+    """A folder that was not adopted: why, and where it lies now."""
+
+    folder: str
+    reason: str
+    moved_to: str
+
+
+class Inventory(NamedTuple):
+    """Path and identity of every partition folder of this cluster, and what was set aside."""
+
+    folders: dict[PartitionId, str]
+    identities: list[PartitionIdentity]
+    foreign: list[ForeignReport]
+
+
+def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
+    """Look at every partition folder. One of another cluster, with a copied or without a readable identity is moved
+    to `set-aside/`, never adopted (B1). Raises `OSError`, and `CorruptState` if two have the same id."""
+    found = Inventory({}, [], [])
+    for name in partition_folders(fs, data_dir):
+        folder = f"{data_dir}/{name}"
+        try:
+            identity = _checked(read_identity(fs, folder), name, cluster_id)
+        except ForeignFolder as error:
+            moved_to = set_folder_aside(fs, data_dir, name)
+            found.foreign.append(ForeignReport(folder, error.message, moved_to))
+            continue
+        if other := found.folders.get(identity.partition_id):
+            raise CorruptState(
+                f"{other} and {folder} both have partition id {identity.partition_id}: move the one that should not "
+                "be served out of the data directory, and keep it"
+            )
+        found.folders[identity.partition_id] = folder
+        found.identities.append(identity)
+    return found
+
+
+def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[PartitionIdentity]:
+    """Identities of this cluster's partition folders; changes nothing. Raises `OSError`."""
+    found = []
+    for name in partition_folders(fs, data_dir):
+        try:
+            found.append(_checked(read_identity(fs, f"{data_dir}/{name}"), name, cluster_id))
+        except ForeignFolder:
+            continue
+    return found
+
+
+def _checked(identity: PartitionIdentity, name: str, cluster_id: str) -> PartitionIdentity:
+    if identity.cluster_id != cluster_id:
+        raise ForeignFolder(f"{name} belongs to cluster {identity.cluster_id}, not to {cluster_id}")
+    if name not in (identity.folder_name, qualified_name(identity)):
+        raise ForeignFolder(f"{name} says that it is {identity.folder_name}: somebody copied or renamed it")
+    return identity
+
+
+def open_manifest(
+    fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int, note: Callable[[str], None]
+) -> Manifest:
+    """What the folder owns: empty in a new one, made from the folders where an operator has asked for that. Raises
+    `ForeignFolder`, `CorruptState`, `OSError`."""
+    if not check_folder_meta(fs, data_dir, cluster_id, broker_id):
+        manifest = Manifest.create(fs, data_dir, {})
+        write_folder_meta(fs, data_dir, cluster_id, broker_id)
+        return manifest
+    request = f"{data_dir}/{REBUILD_FILE}"
+    if not fs.exists(request):
+        return Manifest.load(fs, data_dir)
+    found = own_identities(fs, data_dir, cluster_id)
+    manifest = Manifest.create(fs, data_dir, {i.partition_id: i.topic for i in found})
+    fs.unlink(request)
+    fs.sync_dir(data_dir)
+    note(f"the manifest was rebuilt from {len(found)} partition folders because {request} was there")
+    return manifest

@@ -1,0 +1,99 @@
+"""Which partitions this broker owns (B1): entered after the folder is durable and before its first append, struck
+before the folder is removed. So an entry without its folder is damage and can be told, instead of an empty log taking
+its place."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState, PartitionOffline
+from flyq.model.ids import PartitionId
+from flyq.storage.files.checked_file import read_checked, write_checked
+from flyq.storage.files.identity import PartitionIdentity
+
+MANIFEST_FILE = "manifest"
+REBUILD_FILE = "manifest.rebuild"
+"""An operator creates it to have a damaged manifest made anew from the folders that are found."""
+_KIND = b"FQMF"
+
+
+class Manifest:
+    """The file and its copy in memory. Not thread-safe: the manager serialises. Methods raise `OSError`."""
+
+    def __init__(self, fs: FileSystem, data_dir: str, owned: Mapping[PartitionId, str]) -> None:
+        self._fs = fs
+        self._path = f"{data_dir}/{MANIFEST_FILE}"
+        self._owned = dict(owned)
+
+    @classmethod
+    def create(cls, fs: FileSystem, data_dir: str, owned: Mapping[PartitionId, str]) -> Manifest:
+        """A new file."""
+        manifest = cls(fs, data_dir, owned)
+        manifest._write(manifest._owned)
+        return manifest
+
+    @classmethod
+    def load(cls, fs: FileSystem, data_dir: str) -> Manifest:
+        """Raises `CorruptState` when it is missing or damaged, saying what to do."""
+        path = f"{data_dir}/{MANIFEST_FILE}"
+        try:
+            owned = _parse(read_checked(fs, path, _KIND), path)
+        except FileNotFoundError:
+            raise CorruptState(f"{path} is missing; {_ADVICE.format(data_dir=data_dir)}") from None
+        except CorruptState as error:
+            raise CorruptState(f"{error.message}; {_ADVICE.format(data_dir=data_dir)}") from None
+        return cls(fs, data_dir, owned)
+
+    def __contains__(self, partition: PartitionId) -> bool:
+        return partition in self._owned
+
+    def __iter__(self) -> Iterator[PartitionId]:
+        return iter(sorted(self._owned))
+
+    def __len__(self) -> int:
+        return len(self._owned)
+
+    def topic(self, partition: PartitionId) -> str:
+        """Topic name of an owned partition."""
+        return self._owned[partition]
+
+    def check_new(self, identity: PartitionIdentity) -> None:
+        """Before a log is created. Raises `PartitionOffline` when there is one."""
+        if identity.partition_id in self._owned:
+            raise PartitionOffline(
+                f"partition {identity.topic_partition} was created here before; its log is open, damaged or missing, "
+                "and is not replaced by an empty one"
+            )
+
+    def enter(self, partitions: Mapping[PartitionId, str]) -> None:
+        """Add partitions (id to topic name), durably. Their folders are durable already."""
+        self._write(self._owned | dict(partitions))
+
+    def strike(self, partitions: Iterable[PartitionId]) -> None:
+        """Take partitions out, durably. Their folders still exist."""
+        gone = set(partitions)
+        if gone & self._owned.keys():
+            self._write({partition: topic for partition, topic in self._owned.items() if partition not in gone})
+
+    def _write(self, owned: dict[PartitionId, str]) -> None:
+        content = [[topic, topic_id, number] for (topic_id, number), topic in sorted(owned.items())]
+        write_checked(self._fs, self._path, _KIND, content)
+        self._owned = owned
+
+
+_ADVICE = (
+    "restore it from a backup. Without one: create the empty file {data_dir}/" + REBUILD_FILE + " and start again; the "
+    "manifest is then made from the folders that are there, and a partition whose folder is gone will not be noticed"
+)
+
+
+def _parse(content: Any, path: str) -> dict[PartitionId, str]:
+    try:
+        owned = {PartitionId(topic_id, number): topic for topic, topic_id, number in content}
+    except (TypeError, ValueError):
+        raise CorruptState(f"{path} does not hold a list of partitions") from None
+    if any(type(t) is not str or type(p.topic_id) is not int or type(p.partition) is not int for p, t in owned.items()):
+        raise CorruptState(f"{path} does not hold a list of partitions")
+    return owned

@@ -1,0 +1,67 @@
+"""Durable sets of partitions: `unflushed` (may hold appends that no flush has covered) and `lossy` (may have lost
+something that was counted), REPLICATION B3; `damaged` (a read met damage, S5)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState
+from flyq.model.ids import PartitionId
+from flyq.storage.files.checked_file import read_checked, write_checked
+
+UNFLUSHED_FILE = "unflushed"
+LOSSY_FILE = "lossy"
+DAMAGED_FILE = "damaged"
+_KIND = b"FQMK"
+
+
+class Marker:
+    """One set and its file; a missing file is the empty set. Not thread-safe. Methods raise `OSError`."""
+
+    def __init__(self, fs: FileSystem, data_dir: str, name: str, owned: Iterable[PartitionId]) -> None:
+        """Load. A damaged file could have named any partition, so it then stands for all `owned` ones (`damaged` is
+        set): more caution than needed, never less."""
+        self._fs = fs
+        self._data_dir = data_dir
+        self.path = f"{data_dir}/{name}"
+        self.damaged = False
+        self.partitions: frozenset[PartitionId] = frozenset()
+        try:
+            self.partitions = _parse(read_checked(fs, self.path, _KIND), self.path)
+        except FileNotFoundError:
+            pass
+        except CorruptState:
+            self.damaged = True
+            self.partitions = frozenset(owned)
+
+    def add(self, partitions: Iterable[PartitionId]) -> None:
+        """Durable when it returns; costs nothing when all are in already."""
+        self.replace(self.partitions.union(partitions))
+
+    def discard(self, partitions: Iterable[PartitionId]) -> None:
+        """Take partitions out, durably."""
+        self.replace(self.partitions.difference(partitions))
+
+    def replace(self, partitions: frozenset[PartitionId]) -> None:
+        """Make it exactly `partitions`, durably."""
+        if partitions == self.partitions and not self.damaged:
+            return
+        if partitions:
+            write_checked(self._fs, self.path, _KIND, [list(partition) for partition in sorted(partitions)])
+        else:
+            self._fs.unlink(self.path)
+            self._fs.sync_dir(self._data_dir)
+        self.partitions = partitions
+        self.damaged = False
+
+
+def _parse(content: Any, path: str) -> frozenset[PartitionId]:
+    try:
+        found = frozenset(PartitionId(topic_id, number) for topic_id, number in content)
+    except (TypeError, ValueError):
+        raise CorruptState(f"{path} does not hold partitions") from None
+    if any(type(number) is not int for partition in found for number in partition):
+        raise CorruptState(f"{path} does not hold partitions")
+    return found

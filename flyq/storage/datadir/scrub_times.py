@@ -1,0 +1,57 @@
+"""When each sealed segment of a broker was last verified (S5), and which ones are due: the choice of a scrub.
+
+The times lie in one small file, so that a restart goes on where the last life was. It only saves work: a segment that
+is not in it counts from when its log file was last written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple, TypeAlias
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState
+from flyq.model.ids import PartitionId
+from flyq.storage.files.checked_file import read_checked, write_checked
+
+SCRUB_FILE = "scrubbed"
+_KIND = b"FQSC"
+_FIELDS = 4
+
+
+class SealedSegment(NamedTuple):
+    """Which one: of a partition's copy on this broker."""
+
+    partition_id: PartitionId
+    base_offset: int
+
+
+ScrubTimes: TypeAlias = Mapping[SealedSegment, int]
+"""Wall clock in ms."""
+
+
+def due(times: ScrubTimes, now_ms: int, interval_ms: int) -> list[SealedSegment]:
+    """Those that were not verified for `interval_ms`, the longest first."""
+    waiting = [(at, segment) for segment, at in times.items() if at + interval_ms <= now_ms]
+    return [segment for _, segment in sorted(waiting)]
+
+
+def write_scrub_times(fs: FileSystem, data_dir: str, times: ScrubTimes) -> None:
+    """Replace the file durably. Raises `OSError`."""
+    content = [[*segment.partition_id, segment.base_offset, at] for segment, at in sorted(times.items())]
+    write_checked(fs, f"{data_dir}/{SCRUB_FILE}", _KIND, content)
+
+
+def read_scrub_times(fs: FileSystem, data_dir: str) -> dict[SealedSegment, int]:
+    """Empty when there is no file. Raises `CorruptState`, `OSError`."""
+    path = f"{data_dir}/{SCRUB_FILE}"
+    try:
+        content = read_checked(fs, path, _KIND)
+    except FileNotFoundError:
+        return {}
+    times: dict[SealedSegment, int] = {}
+    for entry in content if isinstance(content, list) else [None]:
+        if not isinstance(entry, list) or len(entry) != _FIELDS or any(type(x) is not int or x < 0 for x in entry):
+            raise CorruptState(f"{path} does not hold times of segments")
+        times[SealedSegment(PartitionId(entry[0], entry[1]), entry[2])] = entry[3]
+    return times

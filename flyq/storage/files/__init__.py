@@ -1,0 +1,1 @@
+"""File helpers and value types shared by the storage packages."""

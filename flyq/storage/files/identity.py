@@ -1,0 +1,72 @@
+"""Whose folder is this? `partition.meta` says it; a folder that cannot be identified is never adopted (DESIGN 5)."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState, ForeignFolder
+from flyq.model.ids import PartitionId, TopicPartition
+from flyq.storage.files.checked_file import encode_checked, read_checked, write_checked
+
+META_FILE = "partition.meta"
+_KIND = b"FQPM"
+
+
+class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Cluster, topic and partition that a folder belongs to. A topic made again has another `topic_id`."""
+
+    cluster_id: str
+    topic_id: int
+    topic: str
+    partition: int
+    created_ms: int = 0
+    """The topic's creation time, or 0 if unknown. Distinguishes topics whose id was reused after a metadata loss."""
+
+    @property
+    def folder_name(self) -> str:
+        """The default directory name; see `directory_names`."""
+        return f"{self.topic}-{self.partition}"
+
+    @property
+    def partition_id(self) -> PartitionId:
+        """The id that brokers use."""
+        return PartitionId(self.topic_id, self.partition)
+
+    @property
+    def topic_partition(self) -> TopicPartition:
+        """The name that users know."""
+        return TopicPartition(self.topic, self.partition)
+
+
+def encode_identity(identity: PartitionIdentity) -> bytes:
+    """Content of `partition.meta`."""
+    return encode_checked(_KIND, msgspec.to_builtins(identity))
+
+
+def write_identity(fs: FileSystem, folder: str, identity: PartitionIdentity) -> None:
+    """Write `partition.meta` durably. Raises `OSError`."""
+    write_checked(fs, f"{folder}/{META_FILE}", _KIND, msgspec.to_builtins(identity))
+
+
+def read_identity(fs: FileSystem, folder: str) -> PartitionIdentity:
+    """The folder's identity. Raises `ForeignFolder` when there is none or it is damaged."""
+    path = f"{folder}/{META_FILE}"
+    try:
+        return msgspec.convert(read_checked(fs, path, _KIND), PartitionIdentity)
+    except FileNotFoundError:
+        raise ForeignFolder(f"{folder} has no {META_FILE}, so its partition is unknown") from None
+    except (CorruptState, msgspec.ValidationError) as error:
+        raise ForeignFolder(f"{folder} cannot be identified: {error}") from None
+
+
+def check_identity(fs: FileSystem, folder: str, wanted: PartitionIdentity) -> None:
+    """Raise `ForeignFolder` unless the folder belongs to `wanted`."""
+    found = read_identity(fs, folder)
+    if found != wanted:
+        raise ForeignFolder(
+            f"{folder} belongs to cluster {found.cluster_id}, topic {found.topic} (id {found.topic_id}), partition "
+            f"{found.partition}; wanted is cluster {wanted.cluster_id}, topic {wanted.topic} (id {wanted.topic_id}), "
+            f"partition {wanted.partition}",
+            {"folder": folder},
+        )

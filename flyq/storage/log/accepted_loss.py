@@ -1,0 +1,99 @@
+"""Opening what is whole of a damaged log, up to the first damage, once an operator has accepted the loss (M5).
+
+A log is refused for damage below its recovery point, and opened with a torn tail behind it. So the segment with the
+damage becomes the last one, and the recovery point falls to where it begins: then the usual way of opening cuts at the
+damage. A crash at any moment leaves a log that is still refused, or one that opens. Where nothing is left in front of
+the damage, the log begins behind it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptLog, CorruptState
+from flyq.model.limits import MIB
+from flyq.storage.log.log import Log
+from flyq.storage.log.log_state import LogState, read_state, write_state
+from flyq.storage.log.recovered import segment_bases
+from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
+from flyq.storage.segment.torn_tail import CUT_SUFFIX
+
+
+def open_whole_part(fs: FileSystem, folder: str, open_log: Callable[[], Log]) -> Log:
+    """What `open_log` returns once everything from the first damage on is given up. Raises `CorruptLog` when nothing is
+    whole (all records are still in the folder then), and `OSError`."""
+    kept = ""
+    while True:
+        try:
+            log = open_log()
+            _read_all(log)
+        except CorruptLog as damage:
+            changed, behind = _give_up(fs, folder, damage.details["offset"])
+            if not changed:
+                raise
+            kept = behind or kept
+        else:
+            log.report.cut_kept = log.report.cut_kept or kept
+            return log
+
+
+def _read_all(log: Log) -> None:
+    """Opening looks at little of what was flushed. Raises `CorruptLog`; the log is closed then."""
+    offset = log.log_start_offset
+    try:
+        while offset < log.log_end_offset:
+            found = log.read(offset, MIB, log.log_end_offset)
+            assert found is not None, "a log gives something below its end"
+            offset = found.next_offset
+    except CorruptLog as damage:
+        log.close(clean=False)
+        raise CorruptLog(damage.message, {"offset": offset, **damage.details}) from None
+
+
+def _give_up(fs: FileSystem, folder: str, offset: int) -> tuple[bool, str]:
+    """Damage was met at `offset`: the segments behind it count no more, but are kept beside the log. Returns whether
+    that changes anything, and the first file that was kept."""
+    bases = segment_bases(fs.list_dir(folder))
+    if not bases:
+        return False, ""
+    try:
+        state = read_state(fs, folder)
+    except (FileNotFoundError, CorruptState):
+        state = None  # then nothing is believed anyway
+    before = [base for base in bases if base <= offset]
+    if not before:
+        wanted = bases  # the damage is that something is missing in front of them
+    elif state is not None and len(bases) > 1 and offset < state.log_start_offset:
+        wanted = bases[1:]  # nobody reads what is whole of the first one: it lies below the log's start
+    else:
+        wanted = before
+    gone = [base for base in bases if base not in wanted]
+    kept = [f"{stem_of(folder, base)}{CUT_SUFFIX}{base}" for base in gone]
+    for base, path in zip(gone, kept, strict=True):
+        fs.rename(stem_of(folder, base) + LOG_SUFFIX, path)
+    fs.sync_dir(folder)  # before the state: until that is written the log is refused
+    changed = state is not None and _lower_recovery_point(fs, folder, state, wanted)
+    return changed or bool(gone), kept[0] if kept else ""
+
+
+def _lower_recovery_point(fs: FileSystem, folder: str, state: LogState, bases: list[int]) -> bool:
+    """The log consists of the segments that begin at `bases`, and the last one is to be checked from its beginning.
+    False if its state says so already."""
+    first, last = bases[0], bases[-1]
+    lowered = msgspec.structs.replace(
+        state,
+        recovery_offset=min(state.recovery_offset, last),
+        active_base=last,
+        compacted_to=min(state.compacted_to, last),
+        marks=tuple(mark for mark in state.marks if mark[0] <= last),
+    )
+    if first > state.log_start_offset:
+        lowered = msgspec.structs.replace(lowered, log_start_offset=first, start_epoch=-1)
+    if lowered == state:
+        return False
+    # another generation: the broker's checkpoint knows the old recovery point
+    write_state(fs, folder, msgspec.structs.replace(lowered, generation=state.generation + 1))
+    return True

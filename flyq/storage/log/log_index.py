@@ -1,0 +1,153 @@
+"""The indexes of a log: another strategy online, rebuilding, what lacks an index and why, checks against the log."""
+
+from __future__ import annotations
+
+import contextlib
+
+from flyq.model.errors import CorruptLog, StorageFull
+from flyq.model.topic_config import TopicConfig
+from flyq.storage.files.log_types import IndexGap, IndexState
+from flyq.storage.log.log_append import LogAppend
+from flyq.storage.segment.index_check import index_fault
+from flyq.storage.segment.index_strategy import Wants, choice_of_log
+from flyq.storage.segment.sealed_index import SealedIndex
+from flyq.storage.segment.segment import Segment
+
+_ASKED = "it is to be built anew, as was asked"
+
+
+class LogIndex(LogAppend):
+    """See `log.Log`."""
+
+    def apply_config(self, config: TopicConfig) -> None:
+        """Worker: limits hold at once; another index strategy holds for new segments at once and for old ones after
+        `reindex_step`. The newest one is old, too: see `renew_active`."""
+        choice = choice_of_log(config, self.identity.partition)
+        with self._lock:
+            if choice[0] != self._choice[0]:
+                self._stale_since_ms = self._clock.wall_ms()
+            self._choice = choice
+            self.config = config
+
+    def renew_active(self) -> None:
+        """Worker, while appends are parked: if another strategy indexes the active segment, go on in a new one. Raises
+        `StorageFailed`, `LogClosed`."""
+        with self._lock:
+            if self._active.index.tag == self._choice[0]:
+                return
+            if not self._active.size:
+                self._active.begin_index(self._choice)
+                return
+            with contextlib.suppress(StorageFull):  # then it is stale until it is rolled for another reason
+                self.roll()
+
+    # -- what lacks its index -----------------------------------------------------------------------------------
+
+    def stale_segments(self) -> int:
+        """What `reindex_step` is for: sealed segments whose index another strategy built, that has no good file, or
+        that is to be built anew."""
+        return sum(bool(self._why_stale(segment)) for segment in self._segments[:-1])
+
+    def _gaps(self) -> list[IndexGap]:
+        """Of all segments, the active one too."""
+        return [
+            IndexGap(segment.base_offset, segment.next_offset, segment.size, reason)
+            for segment in self._segments
+            if (reason := self._why_stale(segment))
+        ]
+
+    def _why_stale(self, segment: Segment) -> str:
+        if segment.sealed and (asked := self._to_rebuild.get(segment.base_offset)):
+            return asked
+        if segment.index.tag != self._choice[0]:
+            return f"it was built by {segment.index.tag}, not by {self._choice[0]}"
+        if segment.sealed and not isinstance(segment.index, SealedIndex):
+            return "its files could not be written; it is in memory"
+        return ""
+
+    def index_state(self) -> IndexState:
+        """Ranges without the index that the configuration asks for, and since when. No I/O."""
+        gaps = tuple(self._gaps())
+        to_build = sum([gap.base_offset < self._active.base_offset for gap in gaps])
+        since_ms = self._stale_since_ms if gaps else -1
+        return IndexState(self._choice[0], gaps, to_build, since_ms, self._index_built_ms)
+
+    # -- building -----------------------------------------------------------------------------------------------
+
+    def rebuild_indexes(self) -> int:
+        """Let `reindex_step` build the indexes of all sealed segments anew, whatever they are; how many there are."""
+        with self._lock:
+            self._check_usable()
+            sealed = self._segments[:-1]
+            self._rebuild(dict.fromkeys([segment.base_offset for segment in sealed], _ASKED))
+            return len(sealed)
+
+    def _rebuild(self, why: dict[int, str]) -> None:
+        """Sealed segments by base offset; with the lock."""
+        if why and not self._gaps():
+            self._stale_since_ms = self._clock.wall_ms()
+        self._to_rebuild |= why
+
+    def reindex_step(self, max_segments: int = 1) -> bool:
+        """Worker: rebuild the indexes of up to `max_segments` stale sealed segments; True if there are more. Reads
+        go on with the old index until the new one is in place. Raises `CorruptLog`, `StorageFailed`."""
+        with self._lock:
+            self._check_usable()
+            choice = self._choice
+            stale = [segment for segment in self._segments[:-1] if self._why_stale(segment)]
+            there = {segment.base_offset for segment in stale}
+            self._to_rebuild = {base: why for base, why in self._to_rebuild.items() if base in there}
+        try:
+            for segment in stale[:max_segments]:
+                self._reindex(segment, choice)
+        except OSError as error:
+            self._fail(error, "rebuilding an index")
+        return len(stale) > max_segments
+
+    def _reindex(self, segment: Segment, choice: tuple[str, Wants]) -> None:
+        """Reading a whole segment takes its time: only what follows holds the lock, which flushes need too."""
+        try:
+            fresh = segment.built_index(choice)
+        except (CorruptLog, FileNotFoundError):
+            if segment in self._segments:
+                raise
+            return
+        with self._lock:
+            if segment in self._segments and not self._closed:
+                segment.install_index(fresh)
+                self._to_rebuild.pop(segment.base_offset, None)
+                self._index_built_ms = self._clock.wall_ms()
+
+    # -- checking -----------------------------------------------------------------------------------------------
+
+    def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
+        """Worker: compare the indexes of the segments from the one that holds `offset` on with what they index, as far
+        as `max_bytes` of log go (one segment at least). What is wrong, and the offset to go on at, -1 = that was all.
+        `reindex_step` builds anew what is wrong. Raises `CorruptLog` when the log itself is damaged, `StorageFailed`,
+        `LogClosed`."""
+        with self._lock:
+            self._check_usable()
+            segments = [segment for segment in self._segments if segment.next_offset > offset]
+        found: list[IndexGap] = []
+        size = 0
+        try:
+            for number, segment in enumerate(segments):
+                if number and size + segment.size > max_bytes:
+                    return found, segment.base_offset
+                size += segment.size
+                if reason := self._fault(segment):
+                    found.append(IndexGap(segment.base_offset, segment.next_offset, segment.size, reason))
+                    with self._lock:
+                        if segment in self._segments[:-1]:
+                            self._rebuild({segment.base_offset: reason})
+        except OSError as error:
+            self._fail(error, "checking an index")
+        return found, -1
+
+    def _fault(self, segment: Segment) -> str:
+        try:
+            return index_fault(segment)
+        except (CorruptLog, FileNotFoundError):
+            if segment in self._segments:
+                raise
+            return ""  # deleted, or compacted, meanwhile

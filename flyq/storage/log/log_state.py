@@ -1,0 +1,75 @@
+"""What a log must know of itself before it looks at its segments, in one small durable file per folder.
+
+It is written when a segment is rolled, the log's start moves, the log is truncated or reset, and by `checkpoint`.
+A truncation or reset is first written here as `pending` and then done: opening the log finishes what a crash left.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState
+from flyq.storage.files.checked_file import encode_checked, read_checked, write_checked
+from flyq.storage.files.log_types import RecoveryPoint
+
+STATE_FILE = "log.state"
+_KIND = b"FQLS"
+NOTHING, TRUNCATE, RESET, SWAP = "", "truncate", "reset", "swap"
+
+
+class LogState(msgspec.Struct, frozen=True):
+    """Offsets are absolute. `recovery_offset`: everything below was on the disk. `generation` counts truncations and
+    resets. `start_epoch`: epoch of record log_start_offset - 1 (L10), -1 unknown. `pending` names an unfinished
+    step that ends at `pending_offset`. `active_since_ms`: wall clock of the first append to the segment that starts
+    at `active_base` (for segment.ms), 0 = none yet. `start_learned`: the leader epoch in which log_start_offset was
+    last raised (F5). `tombstone_horizon`: highest offset below which tombstones are removed (S8); `restart_epoch` and
+    `restart_generation` name the leader's state for which this copy was last begun anew (F6). `compacted_to`: a pass of
+    compaction has seen everything below; `marks` say when (see `compaction_choice`). A pending swap puts one compacted
+    segment, which begins at `swap_base`, in the place of those up to `pending_offset`."""
+
+    log_start_offset: int = 0
+    start_epoch: int = -1
+    recovery_offset: int = 0
+    high_watermark: int = 0
+    high_watermark_epoch: int = 0
+    generation: int = 0
+    active_base: int = 0
+    active_since_ms: int = 0
+    pending: str = NOTHING
+    pending_offset: int = 0
+    start_learned: int = 0
+    tombstone_horizon: int = 0
+    restart_epoch: int = -1
+    restart_generation: int = 0
+    compacted_to: int = 0
+    marks: tuple[tuple[int, int], ...] = ()
+    swap_base: int = 0
+
+    def flushed_to(self, point: RecoveryPoint) -> int:
+        """Below this offset damage is damage, from it on a torn tail (S4). The broker's point counts if the log was not
+        truncated since."""
+        return max(self.recovery_offset, point.offset if point.generation == self.generation else 0)
+
+
+def encode_state(state: LogState) -> bytes:
+    """The file's bytes."""
+    return encode_checked(_KIND, msgspec.to_builtins(state))
+
+
+def write_state(fs: FileSystem, folder: str, state: LogState) -> None:
+    """Replace the file durably. Raises `OSError`."""
+    write_checked(fs, f"{folder}/{STATE_FILE}", _KIND, msgspec.to_builtins(state))
+
+
+def read_state(fs: FileSystem, folder: str) -> LogState:
+    """Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
+    path = f"{folder}/{STATE_FILE}"
+    content = read_checked(fs, path, _KIND)
+    try:
+        state = msgspec.convert(content, LogState)
+    except msgspec.ValidationError as error:
+        raise CorruptState(f"{path} does not fit: {error}") from None
+    if state.pending not in (NOTHING, TRUNCATE, RESET, SWAP):
+        raise CorruptState(f"{path} names the unknown step {state.pending!r}")
+    return state

@@ -1,0 +1,318 @@
+"""Opening a log (S4): decide what of the files is the log, cut a torn tail, refuse damage.
+
+Sealed segments below the recovery point are believed by the footer of their index (128 bytes each), the last one is
+scanned from the recovery point. A bad batch at or behind that point in the last segment is a torn tail and is cut;
+anything else that does not fit is `CorruptLog`. A missing or bad index is rebuilt from the log. Truncations, resets
+and deletions that a crash interrupted are finished.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import msgspec
+
+from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptLog, CorruptState
+from flyq.model.topic_config import TopicConfig
+from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, put_in_place
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport
+from flyq.storage.log.log_change import mark_deleted
+from flyq.storage.log.log_cut import drop_files, finish_reset, reset_epochs
+from flyq.storage.log.log_state import NOTHING, RESET, SWAP, TRUNCATE, LogState, read_state, write_state
+from flyq.storage.log.recovered import Recovered, epoch_check, segment_bases
+from flyq.storage.producers.snapshot import RESET_FILE, drop_snapshots, finish_reset_snapshot, restore, snapshot_offsets
+from flyq.storage.producers.state import ProducerTable
+from flyq.storage.segment.active_index import ActiveIndex
+from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache
+from flyq.storage.segment.index_format import OFFSETS
+from flyq.storage.segment.index_strategy import choice_of_log
+from flyq.storage.segment.refill import refill
+from flyq.storage.segment.scan import BASE, EPOCH, Damage, scan
+from flyq.storage.segment.sealed_index import read_footer
+from flyq.storage.segment.segment import DELETED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, Segment, corrupt, stem_of
+from flyq.storage.segment.torn_tail import good_behind, keep_tail
+
+
+class Recovery:
+    """One opening of one folder. `run` raises `CorruptLog` (details: folder, offset, reason) and `OSError`."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        folder: str,
+        partition: int,
+        config: TopicConfig,
+        clock: Clock,
+        cache: FileCache,
+        point: RecoveryPoint,
+        *,
+        names_durable: bool = False,
+    ) -> None:
+        self._fs = fs
+        self._folder = folder
+        self._clock = clock
+        self._cache = cache
+        self._point = point
+        self._choice = choice_of_log(config, partition)
+        self._report = RecoveryReport()
+        self._state_lost = False
+        self._names: list[str] = []
+        self._names_durable = names_durable
+
+    def run(self) -> Recovered:
+        """Everything in order."""
+        # After a kill, names may be in the page cache only; nothing that a power cut could undo may be built upon.
+        if not self._names_durable:
+            self._fs.sync_dir(self._folder)
+        self._names = self._fs.list_dir(self._folder)
+        state = self._load_state()
+        if state.pending == RESET:
+            return self._finish_reset(state)
+        if state.pending == SWAP:
+            put_in_place(self._fs, self._folder, state.swap_base, state.pending_offset)
+            self._names = self._fs.list_dir(self._folder)
+            self._report.removed.append(f"segments that were compacted into that of offset {state.swap_base}")
+        bases = self._bases(state)
+        point = state.flushed_to(self._point)
+        ceiling = state.pending_offset if state.pending == TRUNCATE else NO_END
+        if state.pending == TRUNCATE:
+            bases = self._drop_above(bases, ceiling)
+            point = min(point, ceiling)
+        sealed = [self._sealed(base, following, point) for base, following in pairwise(bases)]
+        epochs = self._load_epochs(sealed, bases[-1])
+        active = self._active(bases[-1], point, ceiling, epochs, state)
+        end = active.next_offset
+        if end < state.log_start_offset:
+            raise self._corrupt(end, f"it ends at {end}, before its start {state.log_start_offset}")
+        if epochs.cut_end(end):
+            self._report.removed.append(f"leader epochs at or beyond {end}")
+        self._remove_leftovers(bases)
+        segments = (*sealed, active)
+        for segment in segments:
+            segment.recover_written_ms(self._clock.wall_ms())
+        producers = self._producers(segments, end)
+        state = self._settled(state, active)
+        self._report.recovery_offset = point
+        return Recovered(state, epochs, segments, self._report, producers)
+
+    # -- state and names --------------------------------------------------------------------------------------
+
+    def _load_state(self) -> LogState:
+        try:
+            return read_state(self._fs, self._folder)
+        except (FileNotFoundError, CorruptState) as error:
+            self._state_lost = True
+            bases = segment_bases(self._names)
+            if not bases:
+                raise self._corrupt(0, f"there are no segments, and no state: {error}") from None
+            self._report.rebuilt.append(f"state file: {error}")
+            point = self._point
+            compacted = compacted_end(self._fs, self._folder, bases[:-1])
+            return LogState(
+                log_start_offset=bases[0],
+                recovery_offset=max(point.offset, bases[0]),
+                high_watermark=max(point.high_watermark, compacted),
+                high_watermark_epoch=point.high_watermark_epoch,
+                generation=point.generation,
+                active_base=bases[-1],
+                tombstone_horizon=compacted,
+            )
+
+    def _bases(self, state: LogState) -> list[int]:
+        """Base offsets of the segments that belong to the log; those wholly below its start are marked deleted."""
+        bases = segment_bases(self._names)
+        start = state.log_start_offset
+        if (not bases or bases[-1] < state.active_base) and state.pending == NOTHING:
+            raise self._corrupt(state.active_base, f"the segment that starts at {state.active_base} is missing")
+        if not bases or bases[0] > start:
+            raise self._corrupt(start, f"the segment that holds the log's start {start} is missing")
+        first = max(i for i, base in enumerate(bases) if base <= start)
+        for base in bases[:first]:
+            mark_deleted(self._fs, stem_of(self._folder, base))
+            self._report.removed.append(f"segment {base}, below the log's start")
+        if first:
+            self._fs.sync_dir(self._folder)
+        return bases[first:]
+
+    def _drop_above(self, bases: list[int], offset: int) -> list[int]:
+        """Finish the removal of segments of an interrupted truncation."""
+        kept = [base for base in bases if base <= offset]
+        if not kept:
+            raise self._corrupt(offset, f"the segment that holds offset {offset} is missing")
+        gone = [stem_of(self._folder, base) for base in bases[len(kept) :]]
+        drop_files(self._fs, self._folder, gone, [stem_of(self._folder, kept[-1])])
+        self._report.removed.append(f"everything from offset {offset} on, in a truncation that was interrupted")
+        return kept
+
+    def _finish_reset(self, state: LogState) -> Recovered:
+        finish_reset(self._fs, self._folder)
+        segment = Segment.new_active(self._fs, self._cache, self._folder, state.pending_offset, self._choice)
+        segment.create_file()
+        segment.close_append()
+        producers = finish_reset_snapshot(self._fs, self._folder, state.pending_offset, self._now_ms())
+        self._fs.sync_dir(self._folder)
+        epochs = LeaderEpochCache(self._fs, self._folder)
+        epochs.replace(reset_epochs(state))
+        state = msgspec.structs.replace(state, pending=NOTHING)
+        write_state(self._fs, self._folder, state)
+        self._report.recovery_offset = state.recovery_offset
+        self._report.removed.append(f"everything, in a reset to offset {state.pending_offset} that was interrupted")
+        return Recovered(state, epochs, (segment,), self._report, producers)
+
+    # -- segments ---------------------------------------------------------------------------------------------
+
+    def _sealed(self, base: int, following: int, point: int) -> Segment:
+        """A segment that is not the last. Below the recovery point its index's footer is enough."""
+        stem = stem_of(self._folder, base)
+        size = self._fs.file_size(stem + LOG_SUFFIX)
+        footer = read_footer(self._fs, stem, OFFSETS)
+        fits = footer is not None and (footer.base_offset, footer.next_offset, footer.log_size) == (
+            base,
+            following,
+            size,
+        )
+        if footer is not None and fits and following <= point:
+            return Segment.from_footer(self._fs, self._cache, self._folder, footer, self._choice)
+        segment = Segment.new_active(self._fs, self._cache, self._folder, base, self._choice)
+        segment.next_offset, segment.size = following, size
+        segment.mark_synced()
+        segment.sealed_with(segment.index)
+        segment.rebuild_index()
+        self._report.scanned_bytes += size
+        self._report.rebuilt.append(f"index of segment {base}")
+        return segment
+
+    def _active(self, base: int, point: int, ceiling: int, epochs: LeaderEpochCache, state: LogState) -> Segment:
+        """The last segment: scanned from the recovery point, cut where it is torn."""
+        segment = Segment.new_active(self._fs, self._cache, self._folder, base, self._choice)
+        assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
+        size = self._fs.file_size(segment.path)
+        journal = segment.journal.read()
+        if not segment.index.load(*journal, below=point - base - 1):
+            self._report.rebuilt.append(f"index of segment {base}")
+        believed = segment.index.entries > 0
+        damage = self._scan_active(segment, size, ceiling, epochs)
+        if damage is not None and damage.offset < point and believed:
+            # the index may have led astray: only the log counts
+            segment.index = ActiveIndex(*self._choice)
+            damage = self._scan_active(segment, size, ceiling, epochs)
+        if segment.next_offset < point:
+            reason = str(damage) if damage else f"it ends at offset {segment.next_offset}"
+            raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {point}")
+        if segment.size < size:
+            self._report.cut_bytes = size - segment.size
+            self._report.cut_reason = str(damage) if damage else "a truncation was interrupted"
+            if damage is not None and good_behind(segment, size):
+                self._report.cut_kept = keep_tail(self._fs, self._folder, segment, size)
+            segment.open_after_cut(segment.size).sync()
+        elif segment.next_offset > point or state.pending:
+            segment.sync(always=True)  # after a kill the bytes, or the cut, may be in the page cache only
+        segment.close_append()
+        segment.mark_synced()
+        assert isinstance(segment.index, ActiveIndex)
+        if not segment.journal.matches(segment.index, *journal):
+            segment.journal.reset()
+            drop_files(self._fs, self._folder, [], [segment.stem])
+        if segment.size:
+            known = state.active_since_ms if state.active_base == base else 0
+            segment.since_ms = known or self._clock.wall_ms()
+        return segment
+
+    def _scan_active(self, segment: Segment, size: int, ceiling: int, epochs: LeaderEpochCache) -> Damage | None:
+        from_position = segment.index.locate(NO_END).position
+        damage = refill(segment, segment.file(), size, verify=True, below=ceiling, check=epoch_check(epochs))
+        self._report.scanned_bytes += segment.size - from_position
+        return damage
+
+    # -- epochs -----------------------------------------------------------------------------------------------
+
+    def _load_epochs(self, sealed: list[Segment], last_base: int) -> LeaderEpochCache:
+        """The epoch file, or what the batches say when it is lost although there are batches."""
+        stem = stem_of(self._folder, last_base)
+        try:
+            epochs = LeaderEpochCache.load(self._fs, self._folder)
+            reason = "it is missing"
+        except CorruptState as error:
+            epochs, reason = LeaderEpochCache(self._fs, self._folder), error.message
+        if epochs.entries or not (sealed or self._fs.file_size(stem + LOG_SUFFIX)):
+            return epochs
+        found: list[EpochEntry] = []
+        for segment in sealed:
+            self._collect_epochs(segment.path, segment.base_offset, found, torn=False)
+        self._collect_epochs(stem + LOG_SUFFIX, last_base, found, torn=True)
+        if found:
+            epochs.replace(tuple(found))
+            self._report.rebuilt.append(f"leader epoch file: {reason}")
+        return epochs
+
+    def _collect_epochs(self, path: str, base: int, found: list[EpochEntry], *, torn: bool) -> None:
+        file = self._fs.open_read(path)
+        try:
+            for _, fields, _ in scan(file, 0, file.size(), base):
+                if found and fields[EPOCH] < found[-1].epoch:
+                    raise Damage(0, fields[BASE], f"leader epoch {fields[EPOCH]} follows {found[-1].epoch}")
+                if not found or fields[EPOCH] > found[-1].epoch:
+                    found.append(EpochEntry(fields[EPOCH], fields[BASE]))
+        except Damage as damage:
+            if not torn:
+                raise self._corrupt(damage.offset, f"{path}: {damage}") from None
+        finally:
+            file.close()
+
+    # -- producers --------------------------------------------------------------------------------------------
+
+    def _producers(self, segments: tuple[Segment, ...], end: int) -> ProducerTable:
+        """P2. Snapshots beyond the end must not come back once other records stand there."""
+        first, found = segments[0].base_offset, snapshot_offsets(self._names)
+        if found and (found[0] < first or found[-1] > end):
+            drop_snapshots(self._fs, self._folder, above=end)
+            drop_snapshots(self._fs, self._folder, below=first)
+            self._fs.sync_dir(self._folder)
+        return restore(self._fs, self._folder, segments, end, self._now_ms(), self._report.rebuilt)
+
+    def _now_ms(self) -> int:
+        return int(self._clock.monotonic() * 1000)
+
+    # -- the end ----------------------------------------------------------------------------------------------
+
+    def _remove_leftovers(self, bases: list[int]) -> None:
+        """Unlink what interrupted steps left: temporary files, deleted segments, indexes without a log."""
+        stems = {stem_of("", base)[1:] for base in bases}
+        for name in self._fs.list_dir(self._folder):
+            orphan = name.endswith(SEGMENT_SUFFIXES[1:]) and name.partition(".")[0] not in stems
+            if name.endswith((".tmp", DELETED_SUFFIX, SWAP_SUFFIX)) or orphan or name == RESET_FILE:
+                self._fs.unlink(f"{self._folder}/{name}")
+                self._report.removed.append(name)
+
+    def _settled(self, state: LogState, active: Segment) -> LogState:
+        """The state to go on with; saved if a step was finished, the file was lost or it says too much."""
+        end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
+        if self._point.generation == state.generation and self._point.high_watermark > watermark:
+            watermark, epoch = self._point.high_watermark, self._point.high_watermark_epoch
+        settled = msgspec.structs.replace(
+            state,
+            recovery_offset=end,
+            high_watermark=min(max(watermark, state.log_start_offset), end),
+            high_watermark_epoch=epoch,
+            active_base=active.base_offset,
+            active_since_ms=active.since_ms,
+            pending=NOTHING,
+            pending_offset=0,
+            swap_base=0,
+        )
+        # A high watermark beyond the end must not come back once other records stand there.
+        if state.pending or self._state_lost or state.high_watermark > end:
+            write_state(self._fs, self._folder, settled)
+            return settled
+        return msgspec.structs.replace(
+            state, high_watermark=settled.high_watermark, high_watermark_epoch=settled.high_watermark_epoch
+        )
+
+    def _corrupt(self, offset: int, reason: str) -> CorruptLog:
+        return CorruptLog(
+            f"the log in {self._folder} is damaged: {reason}",
+            {"folder": self._folder, "offset": offset, "reason": reason},
+        )

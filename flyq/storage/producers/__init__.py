@@ -1,0 +1,1 @@
+"""Per-partition producer state for idempotent appends."""

@@ -1,0 +1,169 @@
+"""What a leader says to a producer's batches before it appends them (P3). Pure.
+
+In order of judgement: evicted or unknown producer, older epoch, newer epoch, next in sequence, duplicate, older than
+the window, gap. Whatever is refused refuses all batches of the request for the partition: nothing is written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flyq.model.errors import (
+    DuplicateSequence,
+    FencedProducer,
+    OutOfOrderSequence,
+    TooManyProducers,
+    UnknownProducer,
+)
+from flyq.records.header import BatchHeader
+from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerState, ProducerTable
+
+NEW = -1
+"""In a judgement: this batch is to be appended."""
+
+_BEHIND = SEQUENCES // 2
+"""A distance of sequences from there on means: behind, not ahead."""
+_RETRY_MS = 120_000
+"""The default delivery timeout: a producer that wrote more recently may still be retrying."""
+
+
+def judge(
+    table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int, may_evict: bool = False
+) -> list[int] | None:
+    """None: append all batches. Else, for each, the base offset of the copy that is in the log already, or `NEW`.
+
+    With `may_evict`, a new producer is admitted to a full table.
+
+    Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`
+    (details: `below` = an offset above that of the copy).
+    """
+    if len(batches) == 1:
+        header = batches[0][1]
+        producer_id = header.producer_id
+        if producer_id < 0:
+            return None
+        state = table.live(producer_id, now_ms)
+        if (
+            state is not None
+            and state.epoch == header.producer_epoch
+            and (state.last_sequence + 1) & SEQUENCE_MASK == header.base_sequence
+        ):
+            return None
+        found = _judge_one(table, header, state, None, 0, now_ms, may_evict)
+        return None if found == NEW else [found]
+    ahead: dict[int, tuple[int, int]] = {}  # epoch and last sequence once the batches before are appended
+    newcomers = 0
+    verdicts = []
+    for _, header in batches:
+        producer_id = header.producer_id
+        if producer_id < 0:
+            verdicts.append(NEW)
+            continue
+        state, before = table.live(producer_id, now_ms), ahead.get(producer_id)
+        found = _judge_one(table, header, state, before, newcomers, now_ms, may_evict)
+        verdicts.append(found)
+        if found == NEW:
+            newcomers += state is None and before is None
+            ahead[producer_id] = header.producer_epoch, _last_sequence(header)
+    return None if verdicts.count(NEW) == len(verdicts) else verdicts
+
+
+def _judge_one(
+    table: ProducerTable,
+    header: BatchHeader,
+    state: ProducerState | None,
+    before: tuple[int, int] | None,
+    newcomers: int,
+    now_ms: int,
+    may_evict: bool,
+) -> int:
+    """One batch against the log's state and what earlier batches of the request have made of it (`before`)."""
+    first, epoch = header.base_sequence, header.producer_epoch
+    if before is None:
+        if state is None:
+            if header.producer_id in table.evicted:
+                raise FencedProducer(
+                    f"producer {header.producer_id} was evicted after {table.limit:,} other producers wrote to the "
+                    "partition; request a new producer id"
+                )
+            if first != 0:
+                raise UnknownProducer(
+                    f"producer {header.producer_id} is not known here (its state expired or was lost), and its batch "
+                    f"begins at sequence {first}; raise the producer's epoch and begin at 0"
+                )
+            _check_room(table, newcomers, now_ms, may_evict)
+            return NEW
+        before = state.epoch, state.last_sequence
+    if epoch < before[0]:
+        raise FencedProducer(
+            f"producer {header.producer_id} is at epoch {before[0]}, the batch has the older epoch {epoch}",
+            {"epoch": before[0]},
+        )
+    if epoch > before[0]:
+        if first != 0:
+            raise OutOfOrderSequence(
+                f"the first batch of epoch {epoch} of producer {header.producer_id} must begin at sequence 0, "
+                f"not {first}"
+            )
+        return NEW
+    expected = (before[1] + 1) & SEQUENCE_MASK
+    if first == expected:
+        return NEW
+    return _known_copy(header, state, expected)
+
+
+def _known_copy(header: BatchHeader, state: ProducerState | None, expected: int) -> int:
+    """The base offset of the copy of a batch that is not the next one."""
+    first, last = header.base_sequence, _last_sequence(header)
+    if state is not None and state.epoch == header.producer_epoch:
+        found = state.offset_of(first, last)
+        if found >= 0:
+            return found
+        oldest = state.batches[0]
+        # behind what is expected, and all of it before the oldest batch that is remembered
+        if (first - expected) & SEQUENCE_MASK >= _BEHIND and (last - oldest.first) & SEQUENCE_MASK >= _BEHIND:
+            raise DuplicateSequence(
+                f"sequences {first} to {last} of producer {header.producer_id} are in the log already, at an offset "
+                "that is not remembered any more",
+                {"below": oldest.base_offset},
+            )
+    raise OutOfOrderSequence(
+        f"sequences {first} to {last} of producer {header.producer_id} do not follow: {expected} is next",
+        {"expected": expected},
+    )
+
+
+def _check_room(table: ProducerTable, newcomers: int, now_ms: int, may_evict: bool) -> None:
+    if len(table) + newcomers < table.limit:
+        return
+    table.expire(now_ms)
+    if len(table) + newcomers >= table.limit and (reason := _refusal(table, may_evict)):
+        raise TooManyProducers(reason)
+
+
+def _refusal(table: ProducerTable, may_evict: bool) -> str:
+    if not may_evict:
+        cause = "none can be evicted until all brokers are upgraded"
+    elif table.evicted.is_full:
+        cause = "too many were evicted in the last 24 hours; reuse clients and producers"
+    else:
+        return ""
+    return f"new producers are refused: the partition has reached its limit of {table.limit:,}, and {cause}"
+
+
+def limit_problem(table: ProducerTable, now_ms: int, may_evict: bool) -> str:
+    """Return why the producer limit needs an operator's attention, or an empty string."""
+    if len(table) < table.limit:
+        return ""
+    if reason := _refusal(table, may_evict):
+        return reason
+    if table.longest_idle_ms(now_ms) >= _RETRY_MS:
+        return ""
+    return (
+        f"{table.limit:,} producers were seen within {_RETRY_MS // 1000} s, so one may be evicted while it retries and "
+        "fail with DeliveryUnknown; reuse clients and producers"
+    )
+
+
+def _last_sequence(header: BatchHeader) -> int:
+    return (header.base_sequence + header.last_offset_delta) & SEQUENCE_MASK

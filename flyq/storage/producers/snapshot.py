@@ -1,0 +1,150 @@
+"""Producer snapshots: `<offset>.psnap` holds the producers' state as it was when the log ended at `offset` (P2).
+
+One is written when a segment is rolled and when the log is closed cleanly, always after what it covers is on the disk.
+Opening a log and cutting it take the newest whole one that fits and fold the batches behind it. So does what a follower
+is told that must begin at the log's start (F6); the start may come to lie in any segment, so one is kept for each.
+`reset.psnap` carries what a log that starts anew must know over a crash in the middle of the reset.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem, write_durably
+from flyq.model.errors import CorruptState
+from flyq.model.limits import MIB
+from flyq.storage.files.checked_file import decode_checked, encode_checked
+from flyq.storage.producers.state import ProducerTable
+from flyq.storage.segment.scan import BASE, DELTA, PRODUCER_EPOCH, PRODUCER_ID, SEQUENCE, Damage
+from flyq.storage.segment.segment import Segment, corrupt
+
+SNAPSHOT_SUFFIX = ".psnap"
+RESET_FILE = "reset.psnap"
+_KIND = b"FQPS"
+_DIGITS = 20
+_LIMIT = 64 * MIB
+"""Far above the largest: 30,000 rows of about 110 bytes each."""
+
+Rows = Sequence[tuple[int, int, int, bytes]]
+"""See `ProducerTable.rows`."""
+
+
+class _Content(msgspec.Struct, forbid_unknown_fields=True):
+    """A snapshot's content."""
+
+    offset: int
+    producers: list[tuple[int, int, int, bytes]]
+
+
+def snapshot_path(folder: str, offset: int) -> str:
+    """Path of the snapshot at `offset`."""
+    return f"{folder}/{offset:0{_DIGITS}d}{SNAPSHOT_SUFFIX}"
+
+
+def snapshot_offsets(names: Iterable[str]) -> list[int]:
+    """Offsets of the snapshots among the names in a folder, sorted."""
+    stems = [name.removesuffix(SNAPSHOT_SUFFIX) for name in names if name.endswith(SNAPSHOT_SUFFIX)]
+    return sorted(int(stem) for stem in stems if len(stem) == _DIGITS and stem.isascii() and stem.isdigit())
+
+
+def encode_snapshot(offset: int, rows: Rows) -> bytes:
+    """The file's bytes."""
+    return encode_checked(_KIND, msgspec.to_builtins(_Content(offset, list(rows)), builtin_types=(bytes,)))
+
+
+def write_snapshot(fs: FileSystem, path: str, offset: int, rows: Rows) -> None:
+    """Write a snapshot durably. Raises `OSError`."""
+    write_durably(fs, path, encode_snapshot(offset, rows))
+
+
+def read_snapshot(fs: FileSystem, path: str, offset: int) -> Rows:
+    """The rows. Raises `FileNotFoundError`, `OSError`, and as `decode_snapshot`."""
+    return decode_snapshot(fs.read_bytes(path, limit=_LIMIT), path, offset)
+
+
+def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
+    """The rows. Raises `CorruptState` for anything but a snapshot at `offset`."""
+    content = decode_checked(data, _KIND, path)
+    try:
+        found = msgspec.convert(content, _Content, builtin_types=(bytes,))
+    except msgspec.ValidationError as error:
+        raise CorruptState(f"{path} does not fit: {error}") from None
+    if found.offset != offset:
+        raise CorruptState(f"{path} is a snapshot at offset {found.offset}")
+    return found.producers
+
+
+def restore(
+    fs: FileSystem, folder: str, segments: Sequence[Segment], end: int, now_ms: int, notes: list[str]
+) -> ProducerTable:
+    """The state at `end`, which is the end of a batch of `segments`: the newest snapshot that can be used, and a scan
+    of what follows. One that is damaged is named in `notes`. Raises `OSError`, and `CorruptLog` when the scan meets
+    damage."""
+    first = segments[0].base_offset
+    for offset in reversed(snapshot_offsets(fs.list_dir(folder))):
+        if not first <= offset <= end:
+            continue
+        table, path = ProducerTable(), snapshot_path(folder, offset)
+        try:
+            table.load(read_snapshot(fs, path, offset), now_ms)
+        except (CorruptState, ValueError) as error:
+            notes.append(f"producer snapshot {path}: {getattr(error, 'message', error)}")
+            continue
+        fold(table, segments, offset, end, now_ms)
+        return table
+    table = ProducerTable()
+    fold(table, segments, first, end, now_ms)
+    return table
+
+
+def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int, now_ms: int) -> None:
+    """Fold the batches of [start, end) into `table`. Raises `OSError`, `CorruptLog`."""
+    for segment in segments:
+        if segment.next_offset <= start or segment.base_offset >= end:
+            continue
+        place = segment.locate(max(start, segment.base_offset))
+        try:
+            for _, fields, _ in segment.scan(place):
+                base = fields[BASE]
+                if base >= end:
+                    break
+                if fields[PRODUCER_ID] >= 0 and base >= start:
+                    table.appended(
+                        fields[PRODUCER_ID], fields[PRODUCER_EPOCH], fields[SEQUENCE], fields[DELTA], base, now_ms
+                    )
+        except Damage as damage:
+            raise corrupt(segment, damage.offset, str(damage)) from None
+
+
+def drop_snapshots(fs: FileSystem, folder: str, *, above: int = -1, below: int = 0) -> bool:
+    """Unlink the snapshots above an offset, or below one; durable after the caller's `sync_dir` (a crash that brings
+    back those below harms nobody). True if there was one. Raises `OSError`."""
+    found = [o for o in snapshot_offsets(fs.list_dir(folder)) if (o > above if above >= 0 else o < below)]
+    for offset in found:
+        fs.unlink(snapshot_path(folder, offset))
+    return bool(found)
+
+
+def prepare_reset(fs: FileSystem, folder: str, offset: int, rows: Rows) -> None:
+    """Before a reset to `offset` is promised: what the new log must know of its producers. Raises `OSError`."""
+    path = f"{folder}/{RESET_FILE}"
+    if rows:
+        write_snapshot(fs, path, offset, rows)
+    elif fs.exists(path):
+        fs.unlink(path)
+        fs.sync_dir(folder)
+
+
+def finish_reset_snapshot(fs: FileSystem, folder: str, offset: int, now_ms: int) -> ProducerTable:
+    """Within a reset, after the old snapshots are gone: put the new one in place. May be repeated. Raises `OSError`;
+    a damaged `reset.psnap` counts as none."""
+    table = ProducerTable()
+    try:
+        rows = read_snapshot(fs, f"{folder}/{RESET_FILE}", offset)
+        table.load(rows, now_ms)
+    except (FileNotFoundError, CorruptState, ValueError):
+        return ProducerTable()
+    write_snapshot(fs, snapshot_path(folder, offset), offset, rows)
+    return table

@@ -1,0 +1,181 @@
+"""What a partition remembers of its producers (P2): a pure fold over the batches of its log.
+
+Per producer id: epoch, the last batches (first and last sequence, base offset), and when the last one came. Leader and
+followers fold the same batches and so have the same state (I13). The window is packed bytes: a few hundred bytes a
+producer, and one slice to move it on.
+
+Times are ms of a clock that never goes back. The dictionary is in the order of the last batch, oldest first.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from flyq.model.limits import MAX_PRODUCERS_PER_PARTITION, PRODUCER_EXPIRY_MS
+from flyq.storage.producers.evictions import FIRST_PAGE_ROW, EvictedProducers
+
+WINDOW = 5
+"""Batches remembered of each producer; a client has no more than that many unanswered in a partition (P4)."""
+SEQUENCES = 2**31
+"""Sequences count records and go from 2^31 - 1 to 0 (P4)."""
+SEQUENCE_MASK = SEQUENCES - 1
+
+_ENTRY = struct.Struct(">IIQ")
+_RANGE = struct.Struct(">II")
+ENTRY_SIZE = _ENTRY.size
+_KEPT = (WINDOW - 1) * ENTRY_SIZE
+
+
+class SeenBatch(NamedTuple):
+    """One remembered batch."""
+
+    first: int
+    last: int
+    base_offset: int
+
+
+class ProducerState(msgspec.Struct, gc=False):
+    """One producer. `last_sequence` is that of the newest batch; `window` packs the newest `WINDOW` batches."""
+
+    epoch: int
+    last_sequence: int
+    seen_ms: int
+    window: bytes
+
+    @property
+    def batches(self) -> list[SeenBatch]:
+        """The window, oldest first."""
+        return [SeenBatch._make(entry) for entry in _ENTRY.iter_unpack(self.window)]
+
+    def offset_of(self, first: int, last: int) -> int:
+        """Base offset of the remembered batch with exactly these sequences, -1 = there is none."""
+        wanted = _RANGE.pack(first, last)
+        for at in range(0, len(self.window), ENTRY_SIZE):
+            if self.window.startswith(wanted, at):
+                return int.from_bytes(self.window[at + 8 : at + 16], "big")
+        return -1
+
+
+class ProducerTable:
+    """The producers of a partition. Beyond `limit` the least recently used one is evicted. One owner; nothing here
+    waits or fails."""
+
+    def __init__(self, limit: int = MAX_PRODUCERS_PER_PARTITION) -> None:
+        self.limit = limit
+        self.evicted = EvictedProducers()
+        self._states: OrderedDict[int, ProducerState] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._states)
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._states)
+
+    def live(self, producer_id: int, now_ms: int) -> ProducerState | None:
+        """The producer, unless it is unknown or its time is over; then it is forgotten."""
+        state = self._states.get(producer_id)
+        if state is not None and now_ms - state.seen_ms >= PRODUCER_EXPIRY_MS:
+            del self._states[producer_id]
+            return None
+        return state
+
+    def appended(
+        self,
+        producer_id: int,
+        epoch: int,
+        base_sequence: int,
+        last_offset_delta: int,
+        base_offset: int,
+        now_ms: int,
+    ) -> None:
+        """The log has a further batch of a producer. Total: a batch that does not continue what is known (another
+        epoch, a producer that expired on the leader) begins a new window. The last sequence counts offsets, not
+        records, so that a compacted batch counts as it was written (S8)."""
+        states = self._states
+        first = base_sequence & SEQUENCE_MASK
+        last = (base_sequence + last_offset_delta) & SEQUENCE_MASK
+        entry = _ENTRY.pack(first, last, base_offset)
+        state = states.get(producer_id)
+        if state is not None and state.epoch == epoch and (state.last_sequence + 1) & SEQUENCE_MASK == first:
+            state.window = state.window[-_KEPT:] + entry
+            state.last_sequence = last
+            state.seen_ms = now_ms
+            states.move_to_end(producer_id)
+            return
+        states[producer_id] = ProducerState(epoch, last, now_ms, entry)
+        states.move_to_end(producer_id)
+        if len(states) > self.limit:
+            self._evict(now_ms)
+
+    def _evict(self, now_ms: int) -> None:
+        self.expire(now_ms)
+        while len(self._states) > self.limit:
+            producer_id, state = next(iter(self._states.items()))
+            self.evicted.add(producer_id, state.seen_ms)  # first, so that a worker finds it in one of the two
+            del self._states[producer_id]
+
+    def longest_idle_ms(self, now_ms: int) -> int:
+        """Return the idle time of the producer that would be evicted next; 0 if there is none."""
+        return next((now_ms - state.seen_ms for state in self._states.values()), 0)
+
+    def expire(self, now_ms: int) -> int:
+        """Forget whose last batch is PRODUCER_EXPIRY_MS old; returns how many."""
+        self.evicted.expire(now_ms)
+        gone = []
+        for producer_id, state in self._states.items():
+            if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS:
+                break
+            gone.append(producer_id)
+        for producer_id in gone:
+            del self._states[producer_id]
+        return len(gone)
+
+    # -- snapshots ----------------------------------------------------------------------------------------
+
+    def rows(self, now_ms: int) -> list[tuple[int, int, int, bytes]]:
+        """(producer id, epoch, ms idle, window) of each, idle for longest first, after the pages of evicted ids."""
+        states = list(self._states.items())
+        rows = [(number, state.epoch, max(0, now_ms - state.seen_ms), state.window) for number, state in states]
+        return self.evicted.rows(now_ms) + rows
+
+    def rows_then(self, then: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
+        """`rows` of what the log held earlier, without who is forgotten by now (P4); idle since as known now."""
+        states = list(self._states.items())
+        found = [(number, state.seen_ms, then._states.get(number)) for number, state in states]
+        rows = [(n, old.epoch, max(0, now_ms - seen), old.window) for n, seen, old in found if old is not None]
+        return self.evicted.rows(now_ms) + rows
+
+    def load(self, rows: Iterable[tuple[int, int, int, bytes]], now_ms: int) -> None:
+        """Add what `rows` gave, with the idle times that were saved. Raises `ValueError` for what it cannot have
+        given; the table is not to be used then."""
+        found = []
+        for producer_id, epoch, idle_ms, window in rows:
+            count, rest = divmod(len(window), ENTRY_SIZE)
+            if rest or not 1 <= count <= WINDOW:
+                raise ValueError(f"producer {producer_id} has a window of {len(window)} bytes")
+            if producer_id < 0 or not 0 <= epoch <= 32_767 or idle_ms < 0:
+                raise ValueError(f"producer {producer_id}, epoch {epoch}, idle for {idle_ms} ms cannot be")
+            first, last, _ = _ENTRY.unpack_from(window, len(window) - ENTRY_SIZE)
+            if first > SEQUENCE_MASK or last > SEQUENCE_MASK:
+                raise ValueError(f"producer {producer_id} has the sequence {max(first, last)}")
+            found.append((now_ms - idle_ms, producer_id, ProducerState(epoch, last, now_ms - idle_ms, window)))
+        found.sort(key=lambda item: item[0])
+        for _, producer_id, state in found:
+            if producer_id >= FIRST_PAGE_ROW:
+                self.evicted.load_row(producer_id, state.window, state.seen_ms)
+            else:
+                self._states[producer_id] = state
+
+    def facts(self) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
+        """Epoch and window of each producer: what must be the same on every replica (I13)."""
+        return {producer_id: (state.epoch, tuple(state.batches)) for producer_id, state in self._states.items()}
+
+
+def windows(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
+    """Base offsets of all remembered batches in `rows`."""
+    return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in _ENTRY.iter_unpack(row[3]))

@@ -1,0 +1,257 @@
+"""Offset and time index of a segment in memory, and the journal that keeps it across restarts.
+
+One thread adds; others may search at any time: a column that is searched grows last, so that an index found in it
+exists in the other one.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from array import array
+from bisect import bisect_left, bisect_right
+from itertools import pairwise
+from typing import NamedTuple
+
+from flyq.host.filesystem import FileSystem
+from flyq.storage.files.log_types import NO_TIMESTAMP
+from flyq.storage.segment.index_format import (
+    MAX_RELATIVE,
+    OFFSET_ENTRY,
+    OFFSETS,
+    TIME_ENTRY,
+    TIMES,
+    Footer,
+    IndexKind,
+    decode_journal,
+    encode_block,
+    encode_sealed,
+    journal_seed,
+)
+from flyq.storage.segment.index_strategy import Candidate, Wants
+
+_JOURNAL_LIMIT = 512 * 1024 * 1024
+
+
+class Place(NamedTuple):
+    """Start of a forward scan: the batch at `position` begins at relative offset `relative`; `next_position` is
+    where the next indexed batch starts (None: not known, the segment's end)."""
+
+    relative: int
+    position: int
+    next_position: int | None
+
+
+START = Place(0, 0, None)
+
+
+class ActiveIndex:
+    """Entries of one segment, chosen by `wants` as batches come."""
+
+    __slots__ = ("_last_position", "_last_relative", "_positions", "_relatives", "_timed", "_times", "_wants", "tag")
+
+    def __init__(self, tag: str, wants: Wants) -> None:
+        self.tag = tag
+        self._wants = wants
+        self._relatives = array("I")
+        self._positions = array("I")
+        self._times = array("q")
+        self._timed = array("I")
+        self._last_position = self._last_relative = 0
+
+    def note(self, position: int, relative: int, max_before: int) -> None:
+        """A batch is at `position`; `max_before` is the largest timestamp of the segment before it."""
+        newest = self._times[-1] if self._times else NO_TIMESTAMP
+        at = Candidate(position, relative, max_before, self._last_position, self._last_relative, newest)
+        if not self._wants(at) or relative > MAX_RELATIVE:
+            return
+        self._positions.append(position)
+        self._relatives.append(relative)
+        self._last_position, self._last_relative = position, relative
+        if max_before > newest:
+            self._timed.append(relative)
+            self._times.append(max_before)
+
+    def locate(self, relative: int) -> Place:
+        """The last entry at or below `relative`."""
+        relatives = self._relatives
+        i = bisect_right(relatives, min(relative, MAX_RELATIVE))
+        following = self._positions[i] if i < len(relatives) else None
+        if not i:
+            return Place(0, 0, following)
+        return Place(relatives[i - 1], self._positions[i - 1], following)
+
+    def locate_position(self, position: int) -> Place:
+        """The last entry at or below a position of the file."""
+        i = bisect_right(self._positions, position, 0, len(self._relatives))
+        return Place(self._relatives[i - 1], self._positions[i - 1], None) if i else START
+
+    def locate_time(self, timestamp: int) -> int:
+        """A relative offset before which every record is older than `timestamp`."""
+        i = bisect_left(self._times, timestamp)
+        return self._timed[i - 1] if i else 0
+
+    def newest_time_below(self, relative: int) -> int:
+        """Largest timestamp of the batches before the entry at `relative`."""
+        i = bisect_right(self._timed, relative)
+        return self._times[i - 1] if i else NO_TIMESTAMP
+
+    @property
+    def entries(self) -> int:
+        """Number of offset entries."""
+        return len(self._relatives)
+
+    @property
+    def size(self) -> int:
+        """Bytes of all entries."""
+        return len(self._relatives) * OFFSET_ENTRY.size + len(self._times) * TIME_ENTRY.size
+
+    def raw(self) -> tuple[bytes, bytes]:
+        """All offset and time entries as files hold them."""
+        return self.offset_bytes(0), self.time_bytes(0)
+
+    def sealed(self, footer: Footer) -> tuple[bytes, bytes]:
+        """Whole files of the offset and the time index."""
+        return (
+            encode_sealed(OFFSETS, self.offset_bytes(0), footer),
+            encode_sealed(TIMES, self.time_bytes(0), footer),
+        )
+
+    def offset_bytes(self, start: int) -> bytes:
+        """Offset entries from number `start` on."""
+        count = len(self._relatives)
+        return _interleave("<%dI", self._relatives[start:count], self._positions[start:count])
+
+    def time_bytes(self, start: int) -> bytes:
+        """Time entries from number `start` on."""
+        count = len(self._times)
+        pairs = zip(self._times[start:count], self._timed[start:count], strict=True)
+        return b"".join([TIME_ENTRY.pack(*pair) for pair in pairs])
+
+    def drop_from(self, position: int) -> None:
+        """Forget entries of batches at or behind `position` of the file: it was cut there. One thread only."""
+        while self._positions and self._positions[-1] >= position:
+            self._positions.pop()
+            relative = self._relatives.pop()
+            while self._timed and self._timed[-1] >= relative:
+                self._timed.pop()
+                self._times.pop()
+        self._last_position = self._positions[-1] if self._positions else 0
+        self._last_relative = self._relatives[-1] if self._relatives else 0
+
+    def load(self, offsets: bytes, times: bytes, below: int) -> bool:
+        """Take over the entries of files whose checksums were verified, as far as they lie at or below relative
+        offset `below`. False (and nothing taken) unless both columns rise."""
+        pairs = list(OFFSET_ENTRY.iter_unpack(offsets))
+        timed = list(TIME_ENTRY.iter_unpack(times))
+        if not _rises(pairs) or not _rises(timed):
+            return False
+        for relative, position in pairs:
+            if relative > below:
+                break
+            self._positions.append(position)
+            self._relatives.append(relative)
+            self._last_position, self._last_relative = position, relative
+        for timestamp, relative in timed:
+            if relative > below:
+                break
+            self._timed.append(relative)
+            self._times.append(timestamp)
+        return True
+
+
+class IndexJournal:
+    """The two files of an active segment's index, appended to now and then. They are never fsynced: what is missing
+    or torn after a crash does not verify and is scanned again. The time entries are written first; the offset
+    entries count only with them."""
+
+    def __init__(self, fs: FileSystem, stem: str, base_offset: int, tag: str) -> None:
+        self._fs = fs
+        self._stem = stem
+        self._offsets = _Part(OFFSETS, journal_seed(OFFSETS, base_offset, tag))
+        self._times = _Part(TIMES, journal_seed(TIMES, base_offset, tag))
+        self._fresh = True
+
+    def read(self) -> tuple[bytes, bytes]:
+        """Entries of both files that verify; the files continue there if they end there."""
+        time_data, offset_data = self._bytes(TIMES), self._bytes(OFFSETS)
+        times = decode_journal(TIMES, time_data, self._times.seed)
+        offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
+        self._offsets.written, self._offsets.crc = offsets.counts[-1], offsets.crcs[-1]
+        self._times.written, self._times.crc = times.counts[offsets.link], times.crcs[offsets.link]
+        whole = offsets.good == len(offset_data) and times.good == len(time_data)
+        self._fresh = not (whole and offsets.good and offsets.link == len(times.crcs) - 1)
+        return offsets.entries, times.entries[: self._times.written * TIMES.entry.size]
+
+    def _bytes(self, kind: IndexKind) -> bytes:
+        try:
+            return self._fs.read_bytes(self._stem + kind.suffix, limit=_JOURNAL_LIMIT)
+        except FileNotFoundError:
+            return b""
+
+    def matches(self, index: ActiveIndex, offsets: bytes, times: bytes) -> bool:
+        """Is what `read` returned the beginning of the index as it is now?"""
+        return index.offset_bytes(0).startswith(offsets) and index.time_bytes(0).startswith(times)
+
+    def reset(self) -> None:
+        """The files do not belong to the index: the next write begins new ones."""
+        self._fresh = True
+
+    def pending(self, index: ActiveIndex) -> int:
+        """Offset entries that are not in the file."""
+        return index.entries if self._fresh else index.entries - self._offsets.written
+
+    def write(self, index: ActiveIndex) -> None:
+        """Append what is new. Raises `OSError`; then the next write begins new files."""
+        fresh, self._fresh = self._fresh, True
+        for part, encode in ((self._times, index.time_bytes), (self._offsets, index.offset_bytes)):
+            if fresh:
+                part.written, part.crc = 0, part.seed
+            link = self._times.crc if part is self._offsets else 0
+            self._append(part, encode(part.written), link, fresh)
+        self._fresh = False
+
+    def _append(self, part: _Part, entries: bytes, link: int, fresh: bool) -> None:
+        path = self._stem + part.kind.suffix
+        if not entries:
+            if fresh:
+                self._fs.unlink(path)
+            return
+        block, crc = encode_block(part.kind, entries, part.crc, link)
+        target = path + ".tmp" if fresh or not part.written else path
+        if target != path:
+            self._fs.unlink(target)
+        file = self._fs.open_append(target)
+        try:
+            if file.append([block]) != len(block):
+                raise OSError(28, "short write", target)
+        finally:
+            file.close()
+        if target != path:
+            self._fs.rename(target, path)
+        part.crc = crc
+        part.written += len(entries) // part.kind.entry.size
+
+
+class _Part:
+    """One file: entries in it, and its running checksum."""
+
+    __slots__ = ("crc", "kind", "seed", "written")
+
+    def __init__(self, kind: IndexKind, seed: int) -> None:
+        self.kind = kind
+        self.seed = self.crc = seed
+        self.written = 0
+
+
+def _rises(pairs: list[tuple[int, ...]]) -> bool:
+    return all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(pairs))
+
+
+def _interleave(layout: str, first: array[int], second: array[int]) -> bytes:
+    mixed = array("I", bytes(first.itemsize * 2 * len(first)))
+    mixed[::2] = first
+    mixed[1::2] = second
+    if mixed.itemsize == 4 and sys.byteorder == "little":
+        return mixed.tobytes()
+    return struct.pack(layout % len(mixed), *mixed)

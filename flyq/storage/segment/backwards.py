@@ -1,0 +1,64 @@
+"""The batches of one segment, newest first, in bounded memory.
+
+A log can only be walked forward, so the walk goes in windows: from an index entry some way back to where the last
+window began, noting positions; then the window's batches are read in pieces from its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
+from flyq.storage.segment.scan import BASE, DELTA, EPOCH, Damage, Fields, scan
+from flyq.storage.segment.segment import Segment
+
+
+def backwards(
+    segment: Segment, end_offset: int, start_offset: int, chunk: int, epochs: LeaderEpochCache
+) -> Iterator[tuple[memoryview, Fields]]:
+    """Batches that begin below `end_offset`, newest first, down to the one that holds `start_offset`. Raises
+    `Damage`, `CorruptLog`, `OSError`."""
+    file = segment.file()
+    stop = segment.size
+    if end_offset < segment.next_offset:
+        place = segment.locate(end_offset)
+        stop = place.next_position or segment.size
+    while stop > 0:
+        place = segment.locate_position(max(stop - chunk, 0))
+        marks = _marks(segment, place.position, segment.base_offset + place.relative, stop, end_offset, chunk)
+        for start, offset, upto in reversed(marks):
+            batches = [(fields, data) for _, fields, data in scan(file, start, upto, offset)]
+            for fields, data in reversed(batches):
+                if fields[BASE] >= end_offset:
+                    continue
+                if fields[BASE] + fields[DELTA] < start_offset:
+                    return
+                _check_epoch(fields, epochs)
+                yield data, fields
+        stop = place.position
+
+
+def _marks(
+    segment: Segment, position: int, offset: int, stop: int, end_offset: int, chunk: int
+) -> list[tuple[int, int, int]]:
+    """(position, base offset, end position) of pieces of about `chunk` bytes that cover `[position, stop)`."""
+    if stop - position <= 2 * chunk:
+        return [(position, offset, stop)]
+    marks: list[tuple[int, int, int]] = []
+    start, first = position, offset
+    for at, fields, data in scan(segment.file(), position, stop, offset, verify=False, chunk=chunk):
+        if fields[BASE] >= end_offset:
+            stop = at
+            break
+        if at + len(data) - start > chunk and at > start:
+            marks.append((start, first, at))
+            start, first = at, fields[BASE]
+    if stop > start:
+        marks.append((start, first, stop))
+    return marks
+
+
+def _check_epoch(fields: Fields, epochs: LeaderEpochCache) -> None:
+    known = epochs.epoch_at(fields[BASE])
+    if known not in (fields[EPOCH], UNKNOWN_EPOCH):
+        raise Damage(0, fields[BASE], f"leader epoch {fields[EPOCH]}, the epoch file has {known}")

@@ -1,0 +1,86 @@
+"""Which batches of a piece of a log file answer a read: pure, and the check of S5 on all that is sent."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
+from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
+from flyq.storage.segment.scan import BASE, CRC, DELTA, EPOCH, F_MAGIC, LENGTH, Damage, Fields
+
+_unpack = HEADER.unpack_from
+
+
+class Selection(NamedTuple):
+    """`data[start:stop]` are whole batches of the offsets [start_offset, next_offset). Nothing was selected if they
+    are equal; then `need` > 0 says that `need` bytes from `start` on are wanted (where `start_offset` begins), and
+    `need` = 0 that the limit stands before the batch."""
+
+    start: int
+    stop: int
+    start_offset: int
+    next_offset: int
+    need: int
+
+
+def select(
+    data: memoryview, position: int, expected: int, offset: int, max_bytes: int, limit: int, epochs: LeaderEpochCache
+) -> Selection:
+    """Select from `data`, read at `position`, whose first batch must have base offset `expected` (at or below
+    `offset`): the batch that holds `offset` and those behind it, up to `max_bytes` (but at least one) and only
+    those that end at or below offset `limit`. Every selected batch is verified. Raises `Damage` if the first is not
+    good."""
+    have, at, start, first = len(data), 0, -1, expected
+    epoch, epoch_end = UNKNOWN_EPOCH, -1
+    bad = ""
+    while have - at >= HEADER_SIZE:
+        fields = _unpack(data, at)
+        size = fields[LENGTH] + PREFIX_SIZE
+        following = expected + fields[DELTA] + 1
+        if fields[BASE] != expected or not HEADER_SIZE <= size <= MAX_BATCH_BYTES or following <= expected:
+            bad = f"no batch there (base offset {fields[BASE]}, {size} bytes)"
+            break
+        if following <= offset:
+            at += size
+            expected = following
+            continue
+        if following > limit:
+            if start < 0:  # believe that nothing is to be returned only of a whole batch: a lying delta is damage
+                if at + size > have:
+                    return Selection(at, at, expected, expected, size)
+                bad = _misfit(data, at, size, fields, UNKNOWN_EPOCH)
+            break
+        if start < 0:
+            start, first = at, expected
+        elif at + size - start > max_bytes:
+            break
+        if at + size > have:
+            if at == start:
+                return Selection(at, at, expected, expected, size)
+            break
+        if expected >= epoch_end:
+            epoch, epoch_end = epochs.span(expected)
+        bad = _misfit(data, at, size, fields, epoch)
+        if bad:
+            break
+        at += size
+        expected = following
+    if at > start >= 0:
+        return Selection(start, at, first, expected, 0)  # damage behind good batches is met by the next read
+    if bad:
+        raise Damage(position + at, expected, bad)
+    return Selection(at, at, expected, expected, HEADER_SIZE if have - at < HEADER_SIZE else 0)
+
+
+def _misfit(data: memoryview, at: int, size: int, fields: Fields, epoch: int) -> str:
+    """What is wrong with a batch that is sent (S5), or ""."""
+    if crc32c(data[at + CRC_FROM : at + size]) != fields[CRC]:
+        return "the checksum is wrong"
+    if fields[F_MAGIC] != MAGIC and fields[F_MAGIC] != MAGIC_KAFKA:
+        return f"the batch has the unknown format {fields[F_MAGIC]}"
+    if fields[EPOCH] != epoch and epoch != UNKNOWN_EPOCH:
+        return f"leader epoch {fields[EPOCH]}, the epoch file has {epoch}"
+    return ""

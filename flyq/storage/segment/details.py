@@ -1,0 +1,67 @@
+"""What a segment's files tell of it beyond what the log knows: how many records, since when, how old."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+from flyq.host.filesystem import File, FileSystem
+from flyq.records.header import HEADER, HEADER_SIZE, PREFIX_SIZE
+from flyq.storage.segment.scan import COUNT, LENGTH
+from flyq.storage.segment.sealed_index import SealedIndex
+from flyq.storage.segment.segment import Segment
+
+_FIRST_TIMESTAMP = 7
+_HEADERS_AT_ONCE = 64
+"""Between two looks at the clock."""
+
+
+class SegmentDetails(NamedTuple):
+    """-1 = not known. Times in ms: of the first record by offset, and of the log file. `is_open`: the log file, for
+    appending or for readers; `is_mapped`: the index of a sealed one (that of the active one is in memory)."""
+
+    records: int = -1
+    first_timestamp: int = -1
+    created_ms: int = -1
+    modified_ms: int = -1
+    is_open: bool = False
+    is_mapped: bool = False
+
+
+def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Callable[[], bool]) -> SegmentDetails:
+    """Worker. Where compaction has been, the headers of all batches are read to count the records, as long as `go_on`
+    says so; elsewhere every offset is a record. A segment that goes away meanwhile is not known."""
+    is_open, index = segment.file_if_open() is not None, segment.index
+    is_mapped = index.is_mapped() if isinstance(index, SealedIndex) else True
+    records, first, size = segment.next_offset - segment.base_offset, -1, segment.size
+    created = modified = -1
+    with contextlib.suppress(OSError):
+        times = fs.file_times(segment.path)
+        created, modified = times.created_ms, times.modified_ms
+        compacted = segment.base_offset < compacted_to
+        found, first = _walk(segment.file(), size, everything=compacted, go_on=go_on)
+        records = found if compacted else records
+    return SegmentDetails(records, first, created, modified, is_open, is_mapped)
+
+
+def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool]) -> tuple[int, int]:
+    """(records, time of the first one); up to the first record, unless `everything` is wanted."""
+    records, first, at, seen = 0, -1, 0, 0
+    while at + HEADER_SIZE <= size:
+        if seen % _HEADERS_AT_ONCE == 0 and not go_on():
+            return -1, first
+        header = file.pread(HEADER_SIZE, at)
+        if len(header) < HEADER_SIZE:
+            return -1, first
+        fields = HEADER.unpack_from(header)
+        if fields[COUNT]:
+            records += fields[COUNT]
+            first = fields[_FIRST_TIMESTAMP] if first < 0 else first
+            if not everything:
+                break
+        if fields[LENGTH] <= 0:
+            return -1, first  # damage; whoever reads it tells
+        at += fields[LENGTH] + PREFIX_SIZE
+        seen += 1
+    return records, first

@@ -1,0 +1,154 @@
+"""Which leader epoch wrote which offsets (S1): pairs (epoch, first offset), both strictly rising.
+
+The file has its own checksum and is durable before the first append of an epoch, so that every batch on disk can be
+held against it (S5). Readers in other threads see one immutable state or the next.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import pairwise
+from typing import NamedTuple
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptState, FencedLeaderEpoch
+from flyq.storage.files.checked_file import read_checked, write_checked
+
+EPOCH_FILE = "leader-epochs"
+_KIND = b"FQLE"
+NO_END = 2**63 - 1
+UNKNOWN_EPOCH = -1
+"""Epoch of offsets below the first entry."""
+IN_DOUBT = -2
+
+
+class EpochEntry(NamedTuple):
+    """`epoch` wrote the offsets from `start` to the next entry's start."""
+
+    epoch: int
+    start: int
+
+
+class LeaderEpochCache:
+    """The epochs of one log, in memory and on disk. Methods that write raise `OSError`; only where they say so has
+    anything changed then."""
+
+    def __init__(self, fs: FileSystem, folder: str, entries: tuple[EpochEntry, ...] = ()) -> None:
+        self._fs = fs
+        self._path = f"{folder}/{EPOCH_FILE}"
+        self._state = _freeze(entries)
+        self.in_doubt = False
+        """A write failed: the file may hold an epoch that memory does not, so nothing may be appended until `begin` has
+        succeeded."""
+
+    @classmethod
+    def load(cls, fs: FileSystem, folder: str) -> LeaderEpochCache:
+        """Read the file; a missing one is an empty cache. Raises `CorruptState`."""
+        path = f"{folder}/{EPOCH_FILE}"
+        try:
+            content = read_checked(fs, path, _KIND)
+        except FileNotFoundError:
+            return cls(fs, folder)
+        try:
+            entries = tuple(EpochEntry(epoch, start) for epoch, start in content)
+        except (TypeError, ValueError):
+            raise CorruptState(f"{path} does not hold pairs of numbers") from None
+        if any(type(number) is not int for entry in entries for number in entry):
+            raise CorruptState(f"{path} does not hold pairs of numbers")
+        if any(a.epoch >= b.epoch or a.start >= b.start for a, b in pairwise(entries)):
+            raise CorruptState(f"{path} is not in order")
+        return cls(fs, folder, entries)
+
+    @property
+    def entries(self) -> tuple[EpochEntry, ...]:
+        """All entries, oldest first."""
+        return self._state[2]
+
+    @property
+    def latest(self) -> int:
+        """The newest epoch, -1 when there is none; -2 in doubt."""
+        entries = self._state[2]
+        if self.in_doubt:
+            return IN_DOUBT
+        return entries[-1].epoch if entries else UNKNOWN_EPOCH
+
+    def span(self, offset: int) -> tuple[int, int]:
+        """(epoch, end): `epoch` is right for the offsets from `offset` to `end` (exclusive); -1 = not known."""
+        starts, epochs, _ = self._state
+        i = bisect_right(starts, offset)
+        end = starts[i] if i < len(starts) else NO_END
+        return (epochs[i - 1] if i else UNKNOWN_EPOCH), end
+
+    def epoch_at(self, offset: int) -> int:
+        """Epoch of `offset`, -1 when it is below the first entry."""
+        return self.span(offset)[0]
+
+    def run_start(self, offset: int) -> int:
+        """First offset of the run of epochs that `offset` is in (F3); 0 below the first entry."""
+        starts = self._state[0]
+        i = bisect_right(starts, offset)
+        return starts[i - 1] if i else 0
+
+    def end_of(self, epoch: int, log_end: int) -> tuple[int, int]:
+        """(largest known epoch at or below `epoch`, the offset behind its last record); (-1, log start) if none."""
+        entries = self._state[2]
+        i = bisect_right(self._state[1], epoch)
+        if not i:
+            return UNKNOWN_EPOCH, entries[0].start if entries else log_end
+        return entries[i - 1].epoch, entries[i].start if i < len(entries) else log_end
+
+    def begin(self, epoch: int, start: int) -> None:
+        """`epoch` writes from `start` on: durable when this returns. Entries at or beyond `start` are void. Raises
+        `FencedLeaderEpoch` for an epoch older than the newest (I10)."""
+        entries = self._state[2]
+        latest = entries[-1].epoch if entries else UNKNOWN_EPOCH
+        if epoch < latest:
+            raise FencedLeaderEpoch(f"leader epoch {epoch} is older than {latest}", {"epoch": latest})
+        if epoch == latest and not self.in_doubt:
+            return
+        if epoch != latest:
+            entries = (*(entry for entry in entries if entry.start < start), EpochEntry(epoch, start))
+        self.in_doubt = True
+        self._write(entries)
+        self.in_doubt = False
+
+    def cut_end(self, log_end: int) -> bool:
+        """Drop entries at or beyond `log_end` (S4, F5); True if there were any."""
+        return self._keep(tuple(entry for entry in self.entries if entry.start < log_end))
+
+    def forget_beyond(self, log_end: int) -> None:
+        """Drop epochs that were begun at or beyond `log_end` and wrote nothing that is left, durably, also when memory
+        does not know what the file holds. When writing fails, memory has dropped them, and the file is in doubt."""
+        entries = tuple(entry for entry in self.entries if entry.start < log_end)
+        if self.in_doubt or len(entries) < len(self.entries):
+            self.replace(entries)
+
+    def cut_start(self, log_start: int) -> bool:
+        """Drop entries that end below `log_start - 1`, whose epoch stays known (L10); True if there were any."""
+        entries = self.entries
+        i = bisect_right(self._state[0], log_start - 1)
+        return self._keep(entries[max(i - 1, 0) :])
+
+    def replace(self, entries: tuple[EpochEntry, ...]) -> None:
+        """Set all entries, durably (a rebuild from the log, a reset). When writing fails, memory has them, and the file
+        is in doubt."""
+        self.in_doubt, self._state = True, _freeze(entries)
+        self._write(entries)
+        self.in_doubt = False
+
+    def _keep(self, entries: tuple[EpochEntry, ...]) -> bool:
+        if len(entries) == len(self.entries):
+            return False
+        self._write(entries)
+        return True
+
+    def _write(self, entries: tuple[EpochEntry, ...]) -> None:
+        write_checked(self._fs, self._path, _KIND, [[entry.epoch, entry.start] for entry in entries])
+        self._state = _freeze(entries)
+
+
+_State = tuple[tuple[int, ...], tuple[int, ...], tuple[EpochEntry, ...]]
+
+
+def _freeze(entries: tuple[EpochEntry, ...]) -> _State:
+    return tuple(entry.start for entry in entries), tuple(entry.epoch for entry in entries), entries

@@ -1,0 +1,50 @@
+"""Bring a segment that will be appended to in line with what is in its file: recovery and truncation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from flyq.host.filesystem import File
+from flyq.storage.segment.active_index import ActiveIndex
+from flyq.storage.segment.epochs import NO_END
+from flyq.storage.segment.index_format import MAX_RELATIVE
+from flyq.storage.segment.scan import BASE, DELTA, MAX_TIMESTAMP, Damage, Fields, scan
+from flyq.storage.segment.segment import Segment
+
+
+def refill(
+    segment: Segment,
+    file: File,
+    file_size: int,
+    *,
+    verify: bool,
+    below: int = NO_END,
+    check: Callable[[Fields], str] | None = None,
+) -> Damage | None:
+    """Walk an active segment from its last index entry on and set its end, largest timestamp and missing entries by
+    what is in the file. Stops before the batch that holds offset `below`, at the end of the file, or where `scan` or
+    `check` (a reason, or "") finds damage, which is returned."""
+    index = segment.index
+    place = index.locate(MAX_RELATIVE)
+    assert isinstance(index, ActiveIndex)
+    indexed = index.entries > 0  # the first batch of the walk has its entry already
+    segment.max_timestamp = index.newest_time_below(place.relative)
+    segment.size, segment.next_offset = place.position, segment.base_offset + place.relative
+    try:
+        for position, fields, data in scan(file, segment.size, file_size, segment.next_offset, verify=verify):
+            following = fields[BASE] + fields[DELTA] + 1
+            if following > below:
+                break
+            if check is not None and (reason := check(fields)):
+                raise Damage(position, fields[BASE], reason)
+            if not indexed:
+                segment.note(position, fields[BASE], fields[MAX_TIMESTAMP])
+            elif fields[MAX_TIMESTAMP] > segment.max_timestamp:
+                segment.max_timestamp = fields[MAX_TIMESTAMP]
+            indexed = False
+            segment.size, segment.next_offset = position + len(data), following
+    except Damage as damage:
+        return damage
+    finally:
+        index.drop_from(segment.size)  # the batch at the last entry may be the first that goes
+    return None

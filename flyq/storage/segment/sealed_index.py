@@ -1,0 +1,169 @@
+"""The index of a sealed segment: two read-only maps, verified against their checksums each time they are mapped."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from bisect import bisect_left, bisect_right
+
+from flyq.host.filesystem import Buffer, FileSystem, MappedFile, write_new
+from flyq.storage.files.file_cache import FileCache, Token
+from flyq.storage.segment.active_index import START, Place
+from flyq.storage.segment.index_format import (
+    FOOTER_SIZE,
+    MAX_RELATIVE,
+    OFFSET_ENTRY,
+    OFFSETS,
+    TIME_ENTRY,
+    TIMES,
+    Footer,
+    IndexKind,
+    decode_footer,
+    decode_sealed,
+)
+
+
+class IndexDamaged(Exception):
+    """An index file is missing, stale, misaligned or damaged: it must be rebuilt from the log."""
+
+
+class _Mapped:
+    """A verified map; the last reference unmaps it."""
+
+    __slots__ = ("_map", "entries")
+
+    def __init__(self, mapped: MappedFile, entries: memoryview) -> None:
+        self._map = mapped
+        self.entries = entries
+
+
+class SealedIndex:
+    """Searches by bisection on the maps. `footer` says what the files must be; anything else is `IndexDamaged`."""
+
+    __slots__ = ("_cache", "_fs", "_offset_token", "_stem", "_time_token", "footer")
+
+    def __init__(self, fs: FileSystem, cache: FileCache, stem: str, footer: Footer) -> None:
+        self._fs = fs
+        self._cache = cache
+        self._stem = stem
+        self.footer = footer
+        self._offset_token = Token()
+        self._time_token = Token()
+
+    @property
+    def tag(self) -> str:
+        """Strategy that chose the entries."""
+        return self.footer.tag
+
+    @property
+    def entries(self) -> int:
+        """Number of offset entries."""
+        return self.footer.entries
+
+    @property
+    def size(self) -> int:
+        """Bytes of the offset index file; the time index has at most 12 bytes an entry more."""
+        return self.footer.entries * OFFSET_ENTRY.size + FOOTER_SIZE
+
+    def is_mapped(self) -> bool:
+        """Can `locate` answer without the disk (page faults aside)?"""
+        return self._cache.peek(self._offset_token) is not None
+
+    def move(self, stem: str) -> None:
+        """The files were renamed."""
+        self._stem = stem
+
+    def forget(self) -> None:
+        """The files are replaced or gone."""
+        self._cache.forget(self._offset_token, self._time_token)
+
+    def locate(self, relative: int) -> Place:
+        """The last entry at or below `relative`. Raises `IndexDamaged`."""
+        view = self._entries(OFFSETS, self._offset_token)
+        count = len(view) // OFFSET_ENTRY.size
+        unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
+        wanted = min(relative, MAX_RELATIVE)
+        i = bisect_right(range(count), wanted, key=lambda n: unpack(view, n * width)[0])
+        following = unpack(view, i * width)[1] if i < count else None
+        if not i:
+            return Place(0, 0, following)
+        at, position = unpack(view, (i - 1) * width)
+        return Place(at, position, following)
+
+    def locate_position(self, position: int) -> Place:
+        """The last entry at or below a position of the file. Raises `IndexDamaged`."""
+        view = self._entries(OFFSETS, self._offset_token)
+        unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
+        i = bisect_right(range(len(view) // width), position, key=lambda n: unpack(view, n * width)[1])
+        if not i:
+            return START
+        relative, indexed = unpack(view, (i - 1) * width)
+        return Place(relative, indexed, None)
+
+    def locate_time(self, timestamp: int) -> int:
+        """A relative offset before which every record is older than `timestamp`. Raises `IndexDamaged`."""
+        view = self._entries(TIMES, self._time_token)
+        unpack, width = TIME_ENTRY.unpack_from, TIME_ENTRY.size
+        i = bisect_left(range(len(view) // width), timestamp, key=lambda n: unpack(view, n * width)[0])
+        return int(unpack(view, (i - 1) * width)[1]) if i else 0
+
+    def note(self, position: int, relative: int, max_before: int) -> None:
+        """A sealed segment does not grow."""
+        raise RuntimeError(f"{self._stem} is sealed")
+
+    def raw(self) -> tuple[bytes, bytes]:
+        """All offset and time entries. Raises `IndexDamaged`."""
+        offsets = self._entries(OFFSETS, self._offset_token)
+        return bytes(offsets), bytes(self._entries(TIMES, self._time_token))
+
+    def _entries(self, kind: IndexKind, token: Token) -> memoryview:
+        return self._cache.get(token, lambda: self._map(kind)).entries
+
+    def _map(self, kind: IndexKind) -> _Mapped:
+        path = self._stem + kind.suffix
+        try:
+            mapped = self._fs.map_read(path)
+        except FileNotFoundError:
+            raise IndexDamaged(f"{path} is missing") from None
+        except OSError as error:
+            if error.errno == errno.EIO:
+                raise IndexDamaged(f"{path} cannot be read: {error}") from None
+            raise
+        found = decode_sealed(kind, mapped.view())
+        if found is None or not _same_segment(found[0], self.footer):
+            raise IndexDamaged(f"{path} is damaged or belongs to another segment")
+        return _Mapped(mapped, found[1])
+
+
+def _same_segment(a: Footer, b: Footer) -> bool:
+    return (a.base_offset, a.next_offset, a.log_size, a.tag) == (b.base_offset, b.next_offset, b.log_size, b.tag)
+
+
+def read_footer(fs: FileSystem, stem: str, kind: IndexKind) -> Footer | None:
+    """The footer of a sealed index file, None if there is no good one. Reads 128 bytes. Raises `OSError`."""
+    try:
+        file = fs.open_read(stem + kind.suffix)
+    except FileNotFoundError:
+        return None
+    try:
+        size = file.size()
+        tail: Buffer = file.pread(FOOTER_SIZE, size - FOOTER_SIZE) if size >= FOOTER_SIZE else b""
+        return decode_footer(kind, tail, size)
+    finally:
+        file.close()
+
+
+def write_sealed(fs: FileSystem, folder: str, stem: str, files: tuple[bytes, bytes]) -> None:
+    """Put both files in place durably: new files, fsync, rename, fsync of the folder. Raises `OSError`."""
+    temporary = [f"{stem}{kind.suffix}.tmp" for kind in (OFFSETS, TIMES)]
+    try:
+        for path, data in zip(temporary, files, strict=True):
+            write_new(fs, path, data)
+        for path in temporary:
+            fs.rename(path, path.removesuffix(".tmp"))
+    except OSError:
+        for path in temporary:
+            with contextlib.suppress(OSError):
+                fs.unlink(path)
+        raise
+    fs.sync_dir(folder)

@@ -1,0 +1,407 @@
+"""One segment: a log file named by its first offset, with an offset and a time index.
+
+The last segment of a log is active: it is appended to by one thread and its index lives in memory. The others are
+sealed: their files never change, their index is mapped. Readers in other threads only ever see whole batches, because
+`size` and `next_offset` grow after the bytes are in the file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator
+
+from flyq.host.filesystem import Buffer, File, FileSystem
+from flyq.model.errors import CorruptLog
+from flyq.storage.files.failures import cannot_write, storage_error
+from flyq.storage.files.file_cache import FileCache, Token
+from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
+from flyq.storage.segment.active_index import ActiveIndex, IndexJournal, Place
+from flyq.storage.segment.index_format import OFFSETS, TIMES, Footer
+from flyq.storage.segment.index_strategy import Wants
+from flyq.storage.segment.scan import BASE, DELTA, MAX_TIMESTAMP, Damage, Fields, scan
+from flyq.storage.segment.sealed_index import IndexDamaged, SealedIndex, write_sealed
+
+LOG_SUFFIX = ".log"
+DELETED_SUFFIX = ".deleted"
+SEGMENT_SUFFIXES = (LOG_SUFFIX, OFFSETS.suffix, TIMES.suffix)
+_CLOCK_SKEW_MS = 60_000
+"""How far a timestamp may be ahead of the broker's clock before it counts as in the future."""
+
+
+class ShortWrite(OSError):
+    """Fewer bytes were written than asked; the file was cut back."""
+
+
+class CutFailed(OSError):
+    """A failed write could not be cut back: what is behind the known end is not known."""
+
+
+def stem_of(folder: str, base_offset: int) -> str:
+    """Path of a segment's files without their suffix."""
+    return f"{folder}/{base_offset:020d}"
+
+
+class Segment:
+    """Offsets [base_offset, next_offset) in `size` bytes. `retired` is set when another object or none takes the
+    segment's place. Methods raise `OSError` unless they say otherwise."""
+
+    def __init__(
+        self, fs: FileSystem, cache: FileCache, folder: str, base_offset: int, choice: tuple[str, Wants]
+    ) -> None:
+        self._fs = fs
+        self._cache = cache
+        self._folder = folder
+        self._choice = choice
+        self._token = Token()
+        self._append_file: File | None = None
+        self._synced_size = 0
+        self._syncing = threading.Lock()
+        self._eviction_error: OSError | None = None
+        self._rebuilding = threading.RLock()
+        self.stem = stem_of(folder, base_offset)
+        self.suffix = LOG_SUFFIX
+        self.base_offset = base_offset
+        self.next_offset = base_offset
+        self.size = 0
+        self.max_timestamp = NO_TIMESTAMP
+        self.since_ms = 0
+        """Wall clock of the first append, 0 = none."""
+        self.written_ms = 0
+        """Broker time at or after the last append, 0 = unknown."""
+        self.last_used = 0
+        self.sealed = False
+        self.retired = False
+        self.index: ActiveIndex | SealedIndex
+        self.journal: IndexJournal | None = None
+
+    @classmethod
+    def new_active(
+        cls, fs: FileSystem, cache: FileCache, folder: str, base_offset: int, choice: tuple[str, Wants]
+    ) -> Segment:
+        """An empty active segment in memory; its file is made by `create_file` or exists."""
+        segment = cls(fs, cache, folder, base_offset, choice)
+        segment.begin_index(choice)
+        return segment
+
+    def begin_index(self, choice: tuple[str, Wants]) -> None:
+        """The index of an active segment without batches."""
+        self._choice = choice
+        self.index = ActiveIndex(*choice)
+        self.journal = IndexJournal(self._fs, self.stem, self.base_offset, choice[0])
+
+    @classmethod
+    def from_footer(
+        cls, fs: FileSystem, cache: FileCache, folder: str, footer: Footer, choice: tuple[str, Wants]
+    ) -> Segment:
+        """A sealed segment as its index file describes it; `choice` is for rebuilding that."""
+        segment = cls(fs, cache, folder, footer.base_offset, choice)
+        segment.next_offset = footer.next_offset
+        segment.size = segment._synced_size = footer.log_size
+        segment.max_timestamp = footer.max_timestamp
+        segment.sealed = True
+        segment.index = SealedIndex(fs, cache, segment.stem, footer)
+        return segment
+
+    @property
+    def path(self) -> str:
+        """The log file."""
+        return self.stem + self.suffix
+
+    @property
+    def info(self) -> SegmentInfo:
+        """The segment's offsets, size and largest timestamp."""
+        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.max_timestamp, self.sealed)
+
+    def info_at(self, now_ms: int) -> SegmentInfo:
+        """The segment as retention and compaction see it."""
+        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms(now_ms), self.sealed)
+
+    def newest_ms(self, now_ms: int) -> int:
+        """The time from which the segment ages: its largest timestamp or, while that is in the future, its last append.
+
+        The broker's clock may have been slow at the append, so a timestamp counts again once the clock has reached it.
+        """
+        if self.written_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
+            return min(self.max_timestamp, self.written_ms)
+        return self.max_timestamp
+
+    def recover_written_ms(self, now_ms: int) -> None:
+        """Set `written_ms` after a restart.
+
+        The file's modification time is used only against a future timestamp, because a copy or a restore can falsify
+        it. It is not capped at `now_ms`: a broker that starts before its clock is set would later expire everything.
+        """
+        modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
+        self.written_ms = modified_ms if modified_ms > 0 else now_ms
+
+    # -- files ----------------------------------------------------------------------------------------------
+
+    def create_file(self) -> None:
+        """Make the empty log file; its name is durable after the caller's `sync_dir`."""
+        self._append_file = self._fs.open_append(self.path, exclusive=True)
+        self._cache.opened_for_append(self._token, self)
+
+    def open_for_append(self) -> File:
+        """The file to append to, opened if need be. Raises `CorruptLog` when somebody else changed it."""
+        file = self._append_file
+        if file is None:
+            file = self._fs.open_append(self.path)
+            if file.size() != self.size:
+                found = file.size()
+                file.close()
+                raise CorruptLog(
+                    f"{self.path} has {found} bytes, {self.size} are known: something else writes to it",
+                    {"folder": self._folder, "offset": self.next_offset},
+                )
+            self._append_file = file
+            self._cache.opened_for_append(self._token, self)
+        return file
+
+    def open_after_cut(self, size: int) -> File:
+        """Cut the file to `size`, the segment's own, and leave it open; durable after `sync`."""
+        file = self._fs.open_append(self.path)
+        if file.size() > size:
+            file.truncate(size)
+        self._append_file = file
+        self._cache.opened_for_append(self._token, self)
+        return file
+
+    @property
+    def is_open(self) -> bool:
+        """Is the file open for appending?"""
+        return self._append_file is not None
+
+    def close_if_clean(self) -> bool:
+        """See `file_cache.ActiveFile`; called by another log's worker."""
+        if self._synced_size == self.size:
+            self._append_file = None  # an append under way holds its own reference
+        return self._append_file is None
+
+    def sync_for_eviction(self) -> None:
+        """See `file_cache.ActiveFile`; called by another log's worker."""
+        # The OS reports a write error only once, so `sync` must neither overlap this call nor miss its error.
+        with self._syncing:
+            size, file = self.size, self._append_file
+            if file is None or self._eviction_error is not None:
+                return
+            try:
+                file.sync()
+            except OSError as error:
+                self._eviction_error = error
+            else:
+                self._synced_size = max(size, self._synced_size)
+
+    def close_append(self) -> None:
+        """Stop appending; the last reader's reference closes the file."""
+        self._append_file = None
+        self._cache.closed_for_append(self._token)
+
+    def file(self) -> File:
+        """The log file for reading, opened if need be. FileNotFoundError after it was unlinked."""
+        return self._append_file or self._cache.get(self._token, self._open_read)
+
+    def file_if_open(self) -> File | None:
+        """The log file if it is open."""
+        return self._append_file or self._cache.peek(self._token)
+
+    def _open_read(self) -> File:
+        for path in (self.path, self.stem + LOG_SUFFIX):
+            with contextlib.suppress(FileNotFoundError):  # renamed between taking the name and opening it
+                return self._fs.open_read(path)
+        return self._fs.open_read(self.stem + LOG_SUFFIX + DELETED_SUFFIX)
+
+    def retire(self) -> None:
+        """Another object, or none, takes this one's place."""
+        self.retired = True
+        self.close_append()
+        self._cache.forget(self._token)
+        if isinstance(self.index, SealedIndex):
+            self.index.forget()
+
+    # -- appending ------------------------------------------------------------------------------------------
+
+    def write(self, data: Buffer) -> int:
+        """Append `data` whole or not at all; returns its position. After `OSError` (`ShortWrite` included) the file
+        has its old size; `CutFailed` when that could not be had."""
+        file = self._append_file or self.open_for_append()
+        position = self.size
+        try:
+            written = file.append((data,))
+        except OSError:
+            self._cut_back(file)
+            raise
+        if written != len(data):
+            self._cut_back(file)
+            raise ShortWrite(f"only {written} of {len(data)} bytes fit")
+        return position
+
+    def _cut_back(self, file: File) -> None:
+        self._synced_size = -1  # until then the cut is in the page cache only
+        try:
+            file.truncate(self.size)
+        except OSError as error:
+            raise CutFailed(f"cutting a failed write off {self.path} failed: {error}") from error
+
+    def note(self, position: int, base_offset: int, max_timestamp: int) -> None:
+        """Index a batch that was written at `position`."""
+        self.index.note(position, base_offset - self.base_offset, self.max_timestamp)
+        if max_timestamp > self.max_timestamp:
+            self.max_timestamp = max_timestamp
+
+    def grow(self, size: int, next_offset: int) -> None:
+        """Show readers what was written and noted."""
+        self.size += size
+        self.next_offset = next_offset
+
+    def sync(self, *, always: bool = False) -> None:
+        """fsync everything appended before the call. `always`: even when nothing was appended, because a truncation
+        by an earlier process may be in the page cache only."""
+        size, file = self.size, self._append_file
+        if file is None:
+            if self._synced_size >= size and not always:
+                return
+            file = self._fs.open_append(self.path)
+        with self._syncing:
+            if self._eviction_error is not None:
+                raise self._eviction_error
+            file.sync()
+            self._synced_size = max(size, self._synced_size)
+
+    def mark_synced(self) -> None:
+        """The bytes that are there now are on the disk."""
+        self._synced_size = self.size
+
+    @property
+    def pending_entries(self) -> int:
+        """Index entries that only memory holds."""
+        if self.journal is None or not isinstance(self.index, ActiveIndex):
+            return 0
+        return self.journal.pending(self.index)
+
+    def write_journal(self) -> None:
+        """Append new index entries to the index files."""
+        if self.journal is not None and isinstance(self.index, ActiveIndex):
+            self.journal.write(self.index)
+
+    def seal_index(self) -> SealedIndex:
+        """Write the index in its final form, durably; the segment itself stays active until `sealed_with`."""
+        assert isinstance(self.index, ActiveIndex)
+        footer = self.footer(self.index)
+        if self.journal is not None:
+            self.journal.reset()  # its files are replaced
+        write_sealed(self._fs, self._folder, self.stem, self.index.sealed(footer))
+        return SealedIndex(self._fs, self._cache, self.stem, footer)
+
+    def sealed_with(self, index: SealedIndex | ActiveIndex) -> None:
+        """From now on the segment is sealed."""
+        self.index = index
+        self.journal = None
+        self.sealed = True
+        self.close_append()
+
+    def swapped_in(self) -> None:
+        """A compacted segment's files have got their names."""
+        assert isinstance(self.index, ActiveIndex)
+        self.suffix = LOG_SUFFIX
+        self.index = SealedIndex(self._fs, self._cache, self.stem, self.footer(self.index))
+
+    def footer(self, index: ActiveIndex) -> Footer:
+        """What its sealed index says of the segment."""
+        return Footer(self.base_offset, self.next_offset, self.size, self.max_timestamp, index.entries, 0, index.tag)
+
+    # -- searching ------------------------------------------------------------------------------------------
+
+    def locate(self, offset: int) -> Place:
+        """Where to start a forward scan for `offset`. A bad index is rebuilt first. Raises `CorruptLog`."""
+        return self._searched(lambda index: index.locate(offset - self.base_offset))
+
+    def locate_cached(self, offset: int) -> Place | None:
+        """The same, None unless the index is in memory."""
+        index = self.index
+        if isinstance(index, SealedIndex) and not index.is_mapped():
+            return None
+        try:
+            return index.locate(offset - self.base_offset)
+        except (IndexDamaged, OSError):
+            return None
+
+    def locate_position(self, position: int) -> Place:
+        """The last indexed batch at or below a position. Raises `CorruptLog`."""
+        return self._searched(lambda index: index.locate_position(position))
+
+    def locate_time(self, timestamp: int) -> Place:
+        """An indexed batch before which every record is older than `timestamp`. Raises `CorruptLog`."""
+        return self._searched(lambda index: index.locate(index.locate_time(timestamp)))
+
+    def _searched(self, search: Callable[[ActiveIndex | SealedIndex], Place]) -> Place:
+        index = self.index
+        try:
+            return search(index)
+        except IndexDamaged:
+            self.rebuild_index(instead_of=index)
+        try:
+            return search(self.index)
+        except IndexDamaged:  # the disk does not give the new file back either: keep one in memory
+            self.index = self.built_index(self._choice)
+            return search(self.index)
+
+    def scan(self, place: Place, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
+        """Batches from an indexed place to the end. Raises `Damage`."""
+        return scan(self.file(), place.position, self.size, self.base_offset + place.relative, verify=verify)
+
+    # -- indexes --------------------------------------------------------------------------------------------
+
+    def built_index(self, choice: tuple[str, Wants]) -> ActiveIndex:
+        """A new index made from the log. Raises `CorruptLog` unless the log is whole and ends where it must."""
+        index, newest, next_offset = ActiveIndex(*choice), NO_TIMESTAMP, self.base_offset
+        try:
+            for position, fields, _ in scan(self.file(), 0, self.size, self.base_offset):
+                index.note(position, fields[BASE] - self.base_offset, newest)
+                newest = max(newest, fields[MAX_TIMESTAMP])
+                next_offset = fields[BASE] + fields[DELTA] + 1
+        except Damage as damage:
+            raise corrupt(self, damage.offset, str(damage)) from None
+        if next_offset != self.next_offset:
+            raise corrupt(self, next_offset, f"it ends at offset {next_offset}, not at {self.next_offset}")
+        self.max_timestamp = newest
+        return index
+
+    def rebuild_index(
+        self, choice: tuple[str, Wants] | None = None, *, instead_of: ActiveIndex | SealedIndex | None = None
+    ) -> None:
+        """Build the index of a sealed segment anew from its log: new files, renamed into place. Without room on
+        the disk it stays in memory. Raises `CorruptLog` when the log itself is damaged; the old index then stays.
+        `instead_of`: only if that one is still in use (another thread may have been faster)."""
+        with self._rebuilding:
+            old = self.index
+            if instead_of is not None and old is not instead_of:
+                return
+            self.install_index(self.built_index(choice or self._choice))
+
+    def install_index(self, fresh: ActiveIndex) -> None:
+        """Write the index that `built_index` gave, and use it from now on."""
+        with self._rebuilding:
+            old = self.index
+            if self.retired:  # the files are another's now
+                self.index = fresh
+                return
+            footer = self.footer(fresh)
+            try:
+                write_sealed(self._fs, self._folder, self.stem, fresh.sealed(footer))
+            except OSError as error:
+                if not cannot_write(error):
+                    raise storage_error(error, f"rebuilding the index of {self.path}") from error
+                self.index = fresh
+            else:
+                self.index = SealedIndex(self._fs, self._cache, self.stem, footer)
+            if isinstance(old, SealedIndex):
+                old.forget()
+
+
+def corrupt(segment: Segment, offset: int, reason: str) -> CorruptLog:
+    """The error for a damaged segment."""
+    return CorruptLog(
+        f"{segment.path} is damaged: {reason}",
+        {"folder": segment.stem.rpartition("/")[0], "offset": offset, "reason": reason},
+    )

@@ -1,0 +1,1 @@
+"""Offline inspection and verification of log files."""

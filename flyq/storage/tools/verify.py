@@ -1,0 +1,153 @@
+"""Everything that is wrong with a partition's files, found without a broker (`flyq log verify`)."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import CorruptBatch, ForeignFolder, UnsupportedCodec
+from flyq.records.reader import decode_records
+from flyq.storage.datadir.checkpoint import read_checkpoint
+from flyq.storage.files.identity import read_identity
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
+from flyq.storage.segment.index_format import OFFSETS, TIMES
+from flyq.storage.segment.scan import Damage
+from flyq.storage.segment.segment import LOG_SUFFIX
+from flyq.storage.tools.offline import (
+    FoundBatch,
+    SegmentFile,
+    find_segments,
+    iter_batches,
+    load_epochs,
+    load_state,
+    read_index,
+)
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """Something wrong. `position` is in the file `path`, -1 where none applies; `kind` is one of: `damage` (bytes
+    that are no good batch), `tail` (the same behind what was flushed: recovery cuts it), `gap`, `epoch`,
+    `index`, `body`, `state`, `secondary` (a file of a secondary index)."""
+
+    kind: str
+    path: str
+    position: int
+    offset: int
+    reason: str
+
+
+def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem]:
+    """Every problem of a folder or log file: checksums, density inside and between segments, leader epochs against
+    the epoch file, indexes against the log; `deep` also decodes every body. Raises as `find_segments`."""
+    segments = find_segments(fs, path)
+    folder = segments[0].path.rpartition("/")[0]
+    whole = not path.endswith(LOG_SUFFIX)
+    if whole:
+        yield from _verify_state(fs, folder, segments)
+    epochs = load_epochs(fs, folder)
+    if epochs is None:
+        yield Problem("epoch", folder, -1, -1, "the leader epoch file is damaged")
+    expected = -1
+    for segment in segments:
+        if whole and expected not in (-1, segment.base_offset):
+            reason = f"the segment before ends at offset {expected}"
+            yield Problem("gap", segment.path, 0, segment.base_offset, reason)
+        expected = yield from _verify_segment(fs, segment, epochs, deep)
+
+
+def _verify_segment(
+    fs: FileSystem, segment: SegmentFile, epochs: LeaderEpochCache | None, deep: bool
+) -> Generator[Problem, None, int]:
+    """Yields problems; returns (to `yield from`) the offset behind the last good batch, or -1 after damage."""
+    places: dict[int, int] = {}
+    timeline: list[tuple[int, int]] = []  # (base offset, largest timestamp before it)
+    newest, expected, epoch = -1, segment.base_offset, UNKNOWN_EPOCH
+    try:
+        for batch in iter_batches(fs, segment):
+            header = batch.header
+            places[header.base_offset] = batch.position
+            timeline.append((header.base_offset, newest))
+            newest = max(newest, header.max_timestamp)
+            known = epochs.epoch_at(header.base_offset) if epochs is not None else UNKNOWN_EPOCH
+            if header.leader_epoch < epoch or known not in (header.leader_epoch, UNKNOWN_EPOCH):
+                wanted = f"the epoch file has {known}" if known != UNKNOWN_EPOCH else f"{epoch} came before"
+                reason = f"leader epoch {header.leader_epoch}, but {wanted}"
+                yield Problem("epoch", segment.path, batch.position, header.base_offset, reason)
+            epoch = header.leader_epoch
+            if deep:
+                yield from _verify_body(batch)
+            expected = header.next_offset
+    except Damage as damage:
+        kind = "tail" if segment.last and damage.offset >= _flushed_to(fs, segment) else "damage"
+        yield Problem(kind, segment.path, damage.position, damage.offset, damage.reason)
+        return -1
+    yield from _verify_index(fs, segment, expected, places, dict(timeline), newest)
+    return expected
+
+
+def _flushed_to(fs: FileSystem, segment: SegmentFile) -> int:
+    """As the broker will judge it at its start (S4)."""
+    folder = segment.path.rpartition("/")[0]
+    state = load_state(fs, folder)
+    if state is None:
+        return 0
+    try:
+        partition = read_identity(fs, folder).partition_id
+    except ForeignFolder:
+        return state.recovery_offset
+    points = read_checkpoint(fs, folder.rpartition("/")[0]).points
+    return state.flushed_to(points.get(partition, RecoveryPoint()))
+
+
+def _verify_body(batch: FoundBatch) -> Iterator[Problem]:
+    try:
+        decode_records(batch.data, batch.header)
+    except (CorruptBatch, UnsupportedCodec) as error:
+        yield Problem("body", batch.path, batch.position, batch.header.base_offset, error.message)
+
+
+def _verify_index(
+    fs: FileSystem,
+    segment: SegmentFile,
+    next_offset: int,
+    places: dict[int, int],
+    newest_before: dict[int, int],
+    newest: int,
+) -> Iterator[Problem]:
+    stem = segment.path.removesuffix(LOG_SUFFIX)
+    found = read_index(fs, stem)
+    if found is None:
+        if not segment.last:
+            yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, "missing or damaged; reindex it")
+        return
+    footer, offsets, times = found
+    if (footer.base_offset, footer.next_offset, footer.log_size) != (segment.base_offset, next_offset, segment.size):
+        yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, "it belongs to another log; reindex it")
+        return
+    for relative, position in offsets:
+        if places.get(segment.base_offset + relative) != position:
+            reason = f"no batch of offset {segment.base_offset + relative} is at position {position}"
+            yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset + relative, reason)
+    for timestamp, relative in times:
+        if newest_before.get(segment.base_offset + relative) != timestamp:
+            reason = f"{timestamp} is not the largest timestamp before offset {segment.base_offset + relative}"
+            yield Problem("index", stem + TIMES.suffix, -1, segment.base_offset + relative, reason)
+    if footer.max_timestamp != newest:
+        reason = f"it names the largest timestamp {footer.max_timestamp}, the log has {newest}"
+        yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, reason)
+
+
+def _verify_state(fs: FileSystem, folder: str, segments: list[SegmentFile]) -> Iterator[Problem]:
+    try:
+        read_identity(fs, folder)
+    except ForeignFolder as error:
+        yield Problem("state", folder, -1, -1, error.message)
+    state = load_state(fs, folder)
+    if state is None:
+        yield Problem("state", folder, -1, -1, "the state file is missing or damaged")
+    elif segments[0].base_offset > state.log_start_offset:
+        reason = f"the segment that holds the log's start {state.log_start_offset} is missing"
+        yield Problem("gap", folder, -1, state.log_start_offset, reason)

@@ -1,0 +1,61 @@
+"""Records of a batch lent to a thread, and how far it has come.
+
+The asyncio consumer counts them as not handed out until `settle` runs in the loop: before every other call of the
+thread and from time to time. So seek, pause, position and commits see what the thread has really had. A consumer of a
+group learns of the first record when it is handed out, so that its partition is not given back behind the thread's back
+(O3); all but the newest of what the thread has had is done.
+"""
+
+from __future__ import annotations
+
+from flyq.client.consumer.consumer import Consumer
+from flyq.client.consumer.pending_records import Chunk
+from flyq.client.group.assignment import Holding
+from flyq.client.group.consumer import GroupConsumer
+from flyq.client.records import ConsumerRecord
+
+
+class Lent:
+    """`hand_next` is the thread's, the rest the loop's. Each side reads what the other writes: single values."""
+
+    __slots__ = ("_chunk", "_first", "_generation", "_group", "_handed", "_holding", "_records", "_settled", "_state")
+
+    def __init__(self, chunk: Chunk, consumer: Consumer) -> None:
+        self._chunk = chunk
+        self._state = chunk.state
+        self._generation = chunk.generation
+        self._first = chunk.at
+        self._records: list[ConsumerRecord] = chunk.records[chunk.at :]
+        self._handed = 0
+        self._settled = 0
+        self._group = consumer if isinstance(consumer, GroupConsumer) else None
+        self._holding: Holding | None = self._group._life.holdings.of(chunk.state) if self._group else None
+
+    def hand_next(self) -> ConsumerRecord | None:
+        """The next record; None = there is none left, or the partition does not go on from here (seek, pause, reset),
+        or may not be handed out now (O3), or the user is to be told of a conflict first."""
+        at = self._handed
+        if at >= len(self._records) or self._state.generation != self._generation:
+            return None
+        if self._group is not None:
+            life = self._group._life
+            if life.conflict is not None or not (self._holding and life.may_hand_out(self._holding)):
+                return None
+        self._handed = at + 1
+        return self._records[at]
+
+    def settle(self) -> None:
+        """The position moves behind what the thread has had."""
+        handed, settled, chunk = self._handed, self._settled, self._chunk
+        self._settled = handed
+        if handed == settled or not chunk.is_valid or chunk.at != self._first + settled:
+            return
+        chunk.take(handed - settled)
+        if self._group is not None and self._holding is not None:
+            self._holding.finish()
+            if handed - settled > 1:
+                before = self._records[handed - 2]
+                self._holding.hand_out(self._records[settled].offset, before.offset + 1, before.leader_epoch)
+                self._holding.finish()
+            newest = self._records[handed - 1]
+            self._group._in_hand(self._holding, newest.offset, newest)

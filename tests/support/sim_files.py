@@ -1,0 +1,113 @@
+"""Open files, maps and folder locks of the simulated filesystem."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+
+from flyq.host.filesystem import Buffer
+from tests.support.sim_disk import DirNode, FileNode
+from tests.support.sim_machine import MappedFileTruncated, SimMachine
+
+
+class SimFile:
+    """See `filesystem.File`."""
+
+    def __init__(self, machine: SimMachine, path: str, node: FileNode, writable: bool) -> None:
+        self.path = path
+        self._machine = machine
+        self._node = node
+        self._writable = writable
+        self._life = machine.life
+
+    def size(self) -> int:
+        return len(self._open().live)
+
+    def pread(self, length: int, offset: int) -> bytearray:
+        node = self._open()
+        self._machine.read_step("read", self.path)
+        return node.live[offset : offset + length]
+
+    def pread_cached(self, length: int, offset: int) -> bytearray | None:
+        if self._machine.is_cold():
+            return None
+        return self.pread(length, offset)
+
+    def append(self, buffers: Sequence[Buffer]) -> int:
+        node = self._writable_node(errno.EBADF)
+        data = b"".join(buffers)
+
+        def write(end: int) -> int:
+            node.append(data[:end])
+            return end
+
+        room = self._machine.room(len(data))
+        if data and not room:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
+        return self._machine.step(
+            "append", self.path, lambda: write(room), lambda rng: write(rng.randint(0, room)), partial_on_error=True
+        )
+
+    def truncate(self, size: int) -> None:
+        node = self._writable_node(errno.EINVAL)
+        if any(size < mapped for mapped in node.map_sizes):
+            raise MappedFileTruncated(f"{self.path} is mapped and was truncated to {size}")
+        self._machine.step("truncate", self.path, lambda: node.truncate(size))
+
+    def sync(self) -> None:
+        node = self._open()
+        try:
+            self._machine.step("sync", self.path, node.sync)
+        except OSError:
+            node.fail_sync()
+            raise
+
+    def close(self) -> None:
+        self._life = -1
+
+    def _open(self) -> FileNode:
+        self._machine.check_alive()
+        if self._life != self._machine.life:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
+        return self._node
+
+    def _writable_node(self, refusal: int) -> FileNode:
+        node = self._open()
+        if not self._writable:
+            raise OSError(refusal, os.strerror(refusal), self.path)
+        return node
+
+
+class SimMappedFile:
+    """See `filesystem.MappedFile`."""
+
+    def __init__(self, node: FileNode) -> None:
+        self._node: FileNode | None = node
+        self._view = memoryview(bytes(node.live))
+        self._size = len(self._view)
+        node.map_sizes.append(self._size)
+
+    def view(self) -> memoryview:
+        return self._view
+
+    def close(self) -> None:
+        self._view.release()
+        if self._node is not None:
+            with suppress(ValueError):  # a crash has taken all maps away
+                self._node.map_sizes.remove(self._size)
+            self._node = None
+
+
+class SimFolderLock:
+    """See `filesystem.FolderLock`."""
+
+    def __init__(self, holders: dict[int, object], folder: DirNode) -> None:
+        self._holders = holders
+        self._folder = folder
+        holders[id(folder)] = self
+
+    def release(self) -> None:
+        if self._holders.get(id(self._folder)) is self:
+            del self._holders[id(self._folder)]

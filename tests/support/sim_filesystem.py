@@ -1,0 +1,219 @@
+"""The filesystem's simulated twin: in memory, seeded, and as unkind as the contract in `filesystem` allows.
+
+It may do, and the code above must survive:
+- power cut (`crash`): see `sim_disk` for what is lost, kept or torn; handles, maps and locks die, the boot identity
+  changes;
+- process kill (`kill`): the page cache survives, handles, maps and locks die, the boot identity stays;
+- a crash in the middle of any step (`crash_at`): `SimulatedCrash` leaves the n-th mutating operation, before, after
+  or within its effect, and every later operation until `crash` or `kill` has been called;
+- a full disk (`limit_space`): first a short write, then ENOSPC; a chosen error out of the n-th operation of a kind
+  (`fail`); a read-only disk; damaged bytes (`flip_bit`, `overwrite`); a cold page cache (`cold_chance`).
+It never loses or changes what was synced, except where a test damages it on purpose. A truncation of a mapped file
+(SIGBUS on a real machine) is reported as `MappedFileTruncated`.
+"""
+
+from __future__ import annotations
+
+import copy
+import errno
+import os
+from contextlib import suppress
+
+from flyq.host.filesystem import DiskUsage, File, FileTimes, FolderLock, MappedFile
+from flyq.model.errors import DataFolderLocked
+from flyq.model.limits import GIB
+from tests.support.sim_disk import DirNode, FileNode, Node
+from tests.support.sim_files import SimFile, SimFolderLock, SimMappedFile
+from tests.support.sim_machine import MappedFileTruncated, Operation, SimMachine, SimulatedCrash, split_path
+
+__all__ = ["MappedFileTruncated", "Operation", "SimFileSystem", "SimulatedCrash"]
+
+
+class SimFileSystem(SimMachine):
+    """See `filesystem.FileSystem`, and the module for its faults."""
+
+    def fork(self, seed: int) -> SimFileSystem:
+        """Another machine with a copy of this disk, unsynced state included: one state can be crashed many ways."""
+        twin = SimFileSystem(seed, cold_chance=self.cold_chance)
+        with self._lock:
+            twin._disk = copy.deepcopy(self._disk)
+            twin._capacity, twin._boots = self._capacity, self._boots
+            twin._operations, twin._dead = self._operations, self._dead
+        return twin
+
+    def open_append(self, path: str, *, exclusive: bool = False) -> File:
+        with self._lock:
+            folder, name = self.parent(path)
+            node = folder.live.get(name)
+            if node is None:
+                return SimFile(self, path, self._create(folder, name, path), writable=True)
+            elif exclusive:
+                raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+            else:
+                self.read_step("open", path)
+            if self.read_only:
+                raise OSError(errno.EROFS, os.strerror(errno.EROFS), path)
+            if isinstance(node, DirNode):
+                raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+            return SimFile(self, path, node, writable=True)
+
+    def _create(self, folder: DirNode, name: str, path: str) -> FileNode:
+        if not self.room(1):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+        node = FileNode()
+        self.step("create", path, lambda: self._disk.change((folder, name, node)))
+        return node
+
+    def open_read(self, path: str) -> File:
+        with self._lock:
+            self.read_step("open", path)
+            return SimFile(self, path, self.file(path), writable=False)
+
+    def map_read(self, path: str) -> MappedFile:
+        with self._lock:
+            self.read_step("map", path)
+            return SimMappedFile(self.file(path))
+
+    def read_bytes(self, path: str, *, limit: int = GIB) -> bytes:
+        with self._lock:
+            self.read_step("read", path)
+            live = self.file(path).live
+            if len(live) > limit:
+                raise OSError(errno.EFBIG, f"larger than {limit} bytes", path)
+            return bytes(live)
+
+    def exists(self, path: str) -> bool:
+        self.check_alive()
+        with suppress(OSError):
+            self.node(path)
+            return True
+        return False
+
+    def file_size(self, path: str) -> int:
+        self.check_alive()
+        return len(self.file(path).live)
+
+    def list_dir(self, path: str) -> list[str]:
+        with self._lock:
+            self.read_step("list", path)
+            return sorted(self.folder(path).live)
+
+    def is_dir(self, path: str) -> bool:
+        self.check_alive()
+        with suppress(OSError):
+            return isinstance(self.node(path), DirNode)
+        return False
+
+    def make_dirs(self, path: str) -> None:
+        with self._lock:
+            parts = split_path(path)
+            for depth in range(1, len(parts) + 1):
+                folder = self.folder("/".join(parts[: depth - 1]))
+                name = parts[depth - 1]
+                node = folder.live.get(name)
+                if isinstance(node, FileNode):
+                    raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+                if node is None:
+                    self._make_dir(folder, name, "/" + "/".join(parts[:depth]))
+
+    def _make_dir(self, folder: DirNode, name: str, path: str) -> None:
+        if not self.room(1):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+        self.step("mkdir", path, lambda: self._disk.change((folder, name, DirNode())))
+        self.step("sync_dir", path.rpartition("/")[0] or "/", lambda: self._disk.sync_dir(folder))
+
+    def rename(self, source: str, target: str) -> None:
+        with self._lock:
+            from_folder, from_name = self.parent(source)
+            to_folder, to_name = self.parent(target)
+            node = self.node(source)
+            replaced = to_folder.live.get(to_name)
+            if replaced is not None:
+                _check_replace(node, replaced, target)
+            change = (to_folder, to_name, node)
+            self.step("rename", source, lambda: self._disk.change((from_folder, from_name, None), change))
+
+    def unlink(self, path: str) -> None:
+        with self._lock:
+            self.check_alive()
+            try:
+                folder, name = self.parent(path)
+                node = folder.live[name]
+            except (FileNotFoundError, KeyError):
+                return
+            if isinstance(node, DirNode):
+                raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+            self.step("unlink", path, lambda: self._disk.change((folder, name, None)))
+
+    def remove_tree(self, path: str) -> None:
+        with self._lock:
+            if not self.is_dir(path):
+                return
+            for name, node in sorted(self.folder(path).live.items()):
+                if isinstance(node, DirNode):
+                    self.remove_tree(f"{path}/{name}")
+                else:
+                    self.unlink(f"{path}/{name}")
+            folder, name = self.parent(path)
+            self.step("unlink", path, lambda: self._disk.change((folder, name, None)))
+
+    def sync_dir(self, path: str) -> None:
+        with self._lock:
+            folder = self.folder(path)
+        self.step("sync_dir", path, lambda: self._disk.sync_dir(folder))
+
+    def write_back(self, path: str) -> None:
+        self.step("write_back", path, lambda: None)  # the worst case: reports success and writes nothing
+
+    def sync_all(self, path: str) -> None:
+        with self._lock:
+            self.folder(path)
+        try:
+            self.step("sync_all", path, self._disk.sync_all)
+        except OSError:
+            for _, file in self._disk.files():
+                file.fail_sync()
+            raise
+
+    def reserve(self, path: str, size: int) -> None:
+        file = self.open_append(path)
+        try:
+            missing = size - file.size()
+            if file.append([bytes(missing)]) != missing:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+        finally:
+            file.close()
+
+    def file_times(self, path: str) -> FileTimes:
+        self.node(path)
+        return FileTimes(-1, -1)  # a machine without a clock
+
+    def disk_usage(self, path: str) -> DiskUsage:
+        self.node(path)
+        used = self._disk.used()
+        total = self._capacity if self._capacity is not None else max(GIB, 2 * used)
+        return DiskUsage(total, max(0, total - used))
+
+    def lock_folder(self, path: str) -> FolderLock:
+        with self._lock:
+            folder = self.folder(path)
+            if id(folder) in self._locks:
+                raise DataFolderLocked(f"data folder {path} is in use by another broker (simulated)")
+            self.open_append(f"{path}/.lock").close()
+            return SimFolderLock(self._locks, folder)
+
+    def boot_identity(self, path: str) -> str:
+        self.node(path)
+        return f"simulated boot {self._boots}"
+
+
+def _check_replace(node: Node, replaced: Node, target: str) -> None:
+    """What rename(2) refuses."""
+    if isinstance(node, FileNode):
+        refusal = errno.EISDIR if isinstance(replaced, DirNode) else 0
+    elif isinstance(replaced, FileNode):
+        refusal = errno.ENOTDIR
+    else:
+        refusal = errno.ENOTEMPTY if replaced.live else 0
+    if refusal:
+        raise OSError(refusal, os.strerror(refusal), target)

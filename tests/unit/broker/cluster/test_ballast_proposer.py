@@ -1,0 +1,68 @@
+"""S7: on a full disk Raft's leader has the ballast's room for what lets the cluster go on, and for nothing else."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+
+from flyq.broker.cluster.ballast_proposer import BallastProposer
+from flyq.metadata.commands.commands import CreateTopic, DeleteTopic, FenceBroker, LedPartition, Resign, encode_command
+from flyq.model.errors import StorageFull
+from flyq.raft.interfaces import Applied, Consensus
+
+
+class FullDisk:
+    """A node whose disk has room only once the ballast is gone, if there is one."""
+
+    def __init__(self, ballast: bool = True) -> None:
+        self.ballast, self.room, self.freed = ballast, False, 0
+        self.asked = 0
+
+    async def propose(self, command: bytes) -> Applied:
+        self.asked += 1
+        if not self.room:
+            raise StorageFull("full")
+        return Applied(7, None)
+
+    def make_room(self) -> bool:
+        self.freed += 1
+        self.room = self.room or self.ballast
+        return self.ballast
+
+
+def proposer(node: FullDisk) -> BallastProposer:
+    return BallastProposer(cast(Consensus, node), node.make_room)
+
+
+GOES_ON = [FenceBroker(1, 5), DeleteTopic(3), Resign(1, [LedPartition(3, 0, 1)])]
+GROWS: list[Any] = [CreateTopic("t", 1, 1, {}, 0)]
+
+
+@pytest.mark.parametrize("command", GOES_ON, ids=lambda command: type(command).__name__)
+async def test_what_lets_the_cluster_go_on_has_the_ballast_s_room(command: Any) -> None:
+    node = FullDisk()
+    assert (await proposer(node)(encode_command(command))).index == 7
+    assert (node.asked, node.freed) == (2, 1)
+
+
+@pytest.mark.parametrize("command", [*map(encode_command, GROWS), b"no command"])
+async def test_what_only_grows_has_not(command: bytes) -> None:
+    node = FullDisk()
+    with pytest.raises(StorageFull):
+        await proposer(node)(command)
+    assert (node.asked, node.freed) == (1, 0)
+
+
+async def test_without_a_ballast_the_disk_is_full() -> None:
+    node = FullDisk(ballast=False)
+    with pytest.raises(StorageFull):
+        await proposer(node)(encode_command(FenceBroker(1, 5)))
+    assert (node.asked, node.freed) == (2, 1)
+
+
+async def test_a_disk_with_room_keeps_its_ballast() -> None:
+    node = FullDisk()
+    node.room = True
+    await proposer(node)(encode_command(FenceBroker(1, 5)))
+    assert (node.asked, node.freed) == (1, 0)

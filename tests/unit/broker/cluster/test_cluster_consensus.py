@@ -1,0 +1,293 @@
+"""Proposals from any broker: who is asked, what is tried again, what the caller is told."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import pytest
+
+from flyq.broker.cluster import cluster_consensus
+from flyq.broker.cluster.cluster_consensus import ClusterConsensus
+from flyq.metadata.commands.reply import Reply, refusal
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import Outcome
+from flyq.model import cbor
+from flyq.model.errors import (
+    BrokerBusy,
+    BrokerShuttingDown,
+    BrokerUnreachable,
+    ConnectionLost,
+    FlyqError,
+    InvalidRequest,
+    NotAvailable,
+    NotLeader,
+    NotReady,
+    OutcomeUnknown,
+    RequestTimedOut,
+    TopicExists,
+)
+from flyq.model.limits import MAX_COMMAND_BYTES
+from flyq.raft.interfaces import Applied
+from flyq.replica.peers.calls import Method
+
+IMAGE = MetadataImage("c")
+
+
+class FakeNode:
+    """Its `script` says how each proposal ends; commands that succeed are applied when `apply` is called."""
+
+    def __init__(self, node_id: int = 1, leader: int | None = 1) -> None:
+        self.node_id = node_id
+        self.leads = leader
+        self.index = 0
+        self.commands: list[bytes] = []
+        self.script: list[FlyqError] = []
+        self.known = asyncio.Event()
+        self.known.set()
+        self.hang = False
+        self._applied: list[Callable[[int, Any], None]] = []
+        self._restored: list[Callable[[int], None]] = []
+
+    def leader(self) -> int | None:
+        return self.leads
+
+    def is_leader(self) -> bool:
+        return self.leads == self.node_id
+
+    def applied_index(self) -> int:
+        return self.index
+
+    async def led(self) -> int | None:
+        await self.known.wait()
+        return self.leads
+
+    def subscribe(self, applied: Any, restored: Any = None) -> None:
+        self._applied.append(applied)
+        self._restored.append(restored)
+
+    def apply(self, index: int) -> None:
+        self.index = index
+        for applied in self._applied:
+            applied(index, None)
+
+    def restore(self, index: int) -> None:
+        self.index = index
+        for restored in self._restored:
+            restored(index)
+
+    async def propose(self, command: bytes) -> Applied:
+        if self.hang:
+            await asyncio.Event().wait()
+        if self.script:
+            raise self.script.pop(0)
+        self.commands.append(command)
+        self.apply(self.index + 1)
+        reply = refusal(TopicExists("there")) if command == b"again" else Reply({"at": self.index})
+        return Applied(self.index, Outcome(reply, (), IMAGE, IMAGE))
+
+    async def barrier(self) -> int:
+        if self.script:
+            raise self.script.pop(0)
+        return self.index
+
+    async def start(self) -> None: ...
+
+    async def stop(self) -> None: ...
+
+    async def take_snapshot(self) -> None: ...
+
+
+class FakeCalls:
+    """Asks the other brokers' consensus directly, or ends as `script` says."""
+
+    def __init__(self) -> None:
+        self.others: dict[int, ClusterConsensus] = {}
+        self.script: list[FlyqError | bytes] = []
+        self.asked: list[tuple[int, int]] = []
+        self.after: Callable[[], None] = lambda: None
+
+    async def call(
+        self, peer: int, method: int, body: bytes, payload: Sequence[Any] = (), *, timeout: float
+    ) -> tuple[bytes, memoryview]:
+        self.asked.append((peer, method))
+        self.after()
+        if self.script:
+            event = self.script.pop(0)
+            if isinstance(event, bytes):
+                return event, memoryview(b"")
+            raise event
+        other = self.others[peer]
+        answer = {Method.PROPOSE: other.answer_propose, Method.BARRIER: other.answer_barrier}[Method(method)]
+        found: Awaitable[Any] = answer(9, body, memoryview(b"".join(payload)))
+        async with asyncio.timeout(timeout):
+            head, _ = await found
+        return head, memoryview(b"")
+
+
+class Pair:
+    """Broker 1 asks; broker 2 leads."""
+
+    def __init__(self) -> None:
+        self.node, self.other = FakeNode(1, 2), FakeNode(2, 2)
+        self.calls = FakeCalls()
+        self.consensus = ClusterConsensus(self.node, self.calls, lambda: IMAGE)
+        self.calls.others[2] = ClusterConsensus(self.other, FakeCalls(), lambda: IMAGE)
+
+
+def soon(seconds: float = 5.0) -> float:
+    return asyncio.get_running_loop().time() + seconds
+
+
+async def test_the_leader_proposes_itself() -> None:
+    node, calls = FakeNode(1, 1), FakeCalls()
+    applied = await ClusterConsensus(node, calls, lambda: IMAGE).propose(b"x")
+    assert applied.result.reply.payload == {"at": 1}
+    assert (node.commands, calls.asked) == ([b"x"], [])
+
+
+async def test_others_ask_the_leader_and_wait_until_it_is_applied_here() -> None:
+    pair = Pair()
+    task = asyncio.ensure_future(pair.consensus.propose(b"x", soon()))
+    await asyncio.wait([task], timeout=0.05)
+    assert pair.other.commands == [b"x"] and not task.done()
+    pair.node.apply(1)
+    applied = await task
+    assert isinstance(applied.result, Outcome)
+    assert (applied.index, applied.result.reply.unwrap()) == (1, {"at": 1})
+    assert (applied.result.records, applied.result.after) == ((), IMAGE)
+
+
+async def test_a_snapshot_counts_as_applied() -> None:
+    pair = Pair()
+    task = asyncio.ensure_future(pair.consensus.propose(b"x", soon()))
+    await asyncio.wait([task], timeout=0.05)
+    pair.node.restore(7)
+    assert (await task).index == 1
+
+
+async def test_a_refusal_comes_back_as_it_is() -> None:
+    pair = Pair()
+    pair.node.index = 1
+    with pytest.raises(TopicExists, match="there"):
+        (await pair.consensus.propose(b"again", soon())).result.reply.unwrap()
+
+
+@pytest.mark.parametrize("error", [NotLeader(), NotReady(), BrokerShuttingDown(), BrokerUnreachable()])
+async def test_what_was_not_proposed_is_tried_again(error: FlyqError) -> None:
+    pair = Pair()
+    pair.calls.script = [error, error]
+    pair.node.index = 1
+    await pair.consensus.propose(b"x", soon())
+    assert pair.other.commands == [b"x"]
+    assert len(pair.calls.asked) == 3
+
+
+async def test_the_new_leader_is_asked_and_that_may_be_this_broker() -> None:
+    pair = Pair()
+    pair.calls.script = [NotLeader()]
+    pair.calls.after = lambda: setattr(pair.node, "leads", 1)
+    await pair.consensus.propose(b"x", soon())
+    assert (pair.node.commands, pair.other.commands) == ([b"x"], [])
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknown(), RequestTimedOut(), ConnectionLost(), b"\xff", cbor.encode([1])])
+async def test_an_unknown_outcome_is_told_and_never_repeated(error: FlyqError | bytes) -> None:
+    pair = Pair()
+    pair.calls.script = [error]
+    with pytest.raises(OutcomeUnknown, match="not known whether the command took effect"):
+        await pair.consensus.propose(b"x", soon())
+    assert len(pair.calls.asked) == 1
+
+
+async def test_an_own_proposal_that_takes_too_long_has_an_unknown_outcome() -> None:
+    node = FakeNode()
+    node.hang = True
+    with pytest.raises(OutcomeUnknown):
+        await ClusterConsensus(node, FakeCalls(), lambda: IMAGE).propose(b"x", soon(0.02))
+
+
+@pytest.mark.parametrize("error", [BrokerBusy("full"), InvalidRequest("no")])
+async def test_other_errors_are_the_callers(error: FlyqError) -> None:
+    pair = Pair()
+    pair.calls.script = [error]
+    with pytest.raises(type(error), match=error.message):
+        await pair.consensus.propose(b"x", soon())
+    assert pair.other.commands == []
+
+
+async def test_nobody_leads_until_the_deadline() -> None:
+    pair = Pair()
+    pair.node.known.clear()
+    with pytest.raises(NotAvailable, match=r"no leader is known.*nothing was done"):
+        await pair.consensus.propose(b"x", soon(0.02))
+    with pytest.raises(NotAvailable):
+        await pair.consensus.barrier(soon(0.02))
+
+
+async def test_patience_ends_before_a_far_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_consensus, "PATIENCE_SECONDS", 0.05)
+    pair = Pair()
+    pair.calls.script = [NotLeader("nobody leads")] * 100
+    with pytest.raises(NotAvailable, match="broker 2: nobody leads"):
+        await pair.consensus.propose(b"x", soon(60))
+    assert pair.other.commands == []
+
+
+async def test_applied_elsewhere_and_not_here_is_a_time_out() -> None:
+    pair = Pair()
+    with pytest.raises(RequestTimedOut, match="accepted, but not applied on this broker yet"):
+        await pair.consensus.propose(b"x", soon(0.02))
+
+
+async def test_a_barrier_is_asked_for_again_whatever_happened() -> None:
+    pair = Pair()
+    pair.calls.script = [OutcomeUnknown(), RequestTimedOut(), NotLeader()]
+    pair.other.index = 5
+    answered = asyncio.Event()
+    pair.calls.after = lambda: answered.set() if len(pair.calls.asked) == 4 else None
+    task = asyncio.ensure_future(pair.consensus.barrier(soon()))
+    await answered.wait()
+    await asyncio.wait([task], timeout=0.02)
+    assert not task.done()
+    pair.node.apply(6)
+    assert await task == 6
+
+
+async def test_the_end_of_the_node_ends_every_wait() -> None:
+    pair = Pair()
+    task = asyncio.ensure_future(pair.consensus.propose(b"x", soon()))
+    await asyncio.wait([task], timeout=0.02)
+    await pair.consensus.stop()
+    with pytest.raises(BrokerShuttingDown, match="was agreed on"):
+        await task
+    pair.node.known.clear()
+    pair.node.leads = None
+    pair.node.known.set()
+    with pytest.raises(BrokerShuttingDown, match="nothing was done"):
+        await pair.consensus.propose(b"x", soon())
+
+
+async def test_a_request_may_have_its_own_deadline() -> None:
+    pair = Pair()
+    pair.node.known.clear()
+    with pytest.raises(NotAvailable):
+        await pair.consensus.within(soon(0.02)).propose(b"x")
+    pair.node.known.set()
+    pair.node.index = 9
+    assert await pair.consensus.within(soon()).barrier() == 9
+
+
+async def test_only_well_formed_questions_are_answered() -> None:
+    pair = Pair()
+    for body in (b"", b"\xff", cbor.encode(1), cbor.encode([1, 2])):
+        with pytest.raises(FlyqError):
+            await pair.consensus.answer_propose(2, body, memoryview(b"x"))
+        with pytest.raises(FlyqError):
+            await pair.consensus.answer_barrier(2, body, memoryview(b""))
+    with pytest.raises(InvalidRequest):
+        await pair.consensus.answer_propose(2, cbor.encode([1]), memoryview(bytes(MAX_COMMAND_BYTES + 1)))
+    with pytest.raises(InvalidRequest):
+        await pair.consensus.propose(bytes(MAX_COMMAND_BYTES + 1))
+    assert pair.node.commands == []

@@ -1,0 +1,238 @@
+"""Heartbeats and their judge (B5), with a clock that moves when it is told to."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from flyq.broker.cluster.membership import Membership, decode_beat
+from flyq.host.clock import ManualClock
+from flyq.metadata.commands.commands import (
+    AlterIsr,
+    BrokerEndpoint,
+    Command,
+    CreateTopic,
+    ElectPreferred,
+    FenceBroker,
+    IsrProposal,
+    RegisterBroker,
+    UnfenceBroker,
+    encode_command,
+)
+from flyq.metadata.image.image import PartitionState
+from flyq.metadata.machine import MetadataMachine
+from flyq.model import cbor
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader
+from flyq.replica.core.lease import Lease
+from flyq.replica.peers.calls import Method
+
+
+class FakeNode:
+    def __init__(self, node_id: int, leader: int | None) -> None:
+        self.node_id, self.leads, self.certain = node_id, leader, True
+
+    def leader(self) -> int | None:
+        return self.leads if self.leads != self.node_id or self.certain else None
+
+    def is_leader(self) -> bool:
+        return self.leads == self.node_id and self.certain
+
+    def applied_index(self) -> int:
+        return 5
+
+
+class World:
+    """Membership of each broker, joined directly; nothing runs by itself."""
+
+    def __init__(self, *brokers: int, leader: int = 1) -> None:
+        self.clock = ManualClock()
+        self.machine = MetadataMachine("c")
+        self.index = 0
+        self.proposed: list[Command] = []
+        self.nodes = {b: FakeNode(b, leader) for b in brokers}
+        self.members: dict[int, Membership] = {}
+        self.leases: dict[int, Lease] = {}
+        self.cut: set[int] = set()
+        for broker, node in self.nodes.items():
+            self.apply(RegisterBroker(broker, 1, bytes(8), {"client": BrokerEndpoint("h", 1)}, tried=[(1, bytes(8))]))
+            calls = Calls(self, broker)
+            self.members[broker] = Membership(
+                node, calls, self.clock, lambda: self.machine.image, self.propose, preferred_seconds=20.0
+            )
+
+    def propose(self, command: Command) -> None:
+        self.proposed.append(command)
+        self.apply(command)
+
+    def apply(self, command: Command) -> None:
+        self.index += 1
+        self.machine.apply(self.index, encode_command(command)).reply.unwrap()
+
+    def live(self, *brokers: int) -> None:
+        for broker in brokers:
+            self.leases[broker] = Lease(1)
+            self.members[broker].live(self.leases[broker])
+
+    async def run(self, seconds: float, *running: int) -> list[Command]:
+        """Ticks of 0.1 s of these brokers (default: all); what was proposed."""
+        before = len(self.proposed)
+        for _ in range(round(seconds * 10)):
+            self.clock.advance(0.1)
+            for broker in running or self.members:
+                self.members[broker]._due = self.clock.monotonic()
+                self.tick(broker)
+            await settle()
+        return self.proposed[before:]
+
+    def tick(self, broker: int) -> None:
+        member = self.members[broker]
+        member._tick()
+        assert member._timer is not None
+        member._timer.cancel()
+
+    def partition(self) -> PartitionState:
+        return self.machine.image.topics_by_id[4].partitions[0]
+
+    def held(self, broker: int) -> bool:
+        return self.leases[broker].held(self.clock.monotonic())
+
+
+async def settle() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+class Calls:
+    def __init__(self, world: World, sender: int) -> None:
+        self.world, self.sender = world, sender
+
+    async def call(
+        self, peer: int, method: int, body: bytes, payload: Sequence[Any] = (), *, timeout: float
+    ) -> tuple[bytes, memoryview]:
+        assert method == Method.BEAT
+        if {peer, self.sender} & self.world.cut:
+            raise BrokerUnreachable()
+        head, _ = await self.world.members[peer].answer_beat(self.sender, body, memoryview(b""))
+        return head, memoryview(b"")
+
+
+async def test_everybody_lives_and_holds_a_lease() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    assert await world.run(10) == []
+    assert all(world.held(b) for b in (1, 2, 3))
+
+
+async def test_silence_is_fenced_after_a_session_and_its_lease_is_over_before() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    await world.run(2)
+    world.cut.add(3)
+    assert await world.run(1.2) == []
+    assert not world.held(3)
+    assert await world.run(0.8) == [FenceBroker(3, 1)]
+    assert world.held(2)
+
+
+async def test_who_is_heard_again_comes_back() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    world.apply(FenceBroker(3, 1))
+    assert UnfenceBroker(3, 1) in await world.run(1)
+
+
+async def test_a_process_that_is_shown_to_be_gone_is_fenced_at_once() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    await world.run(0.2)
+    world.cut.add(3)
+    world.members[1].peer_refused(3)
+    assert await world.run(0.5) == [FenceBroker(3, 1)]
+
+
+async def test_a_late_judge_hears_first_and_extends_every_session() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    await world.run(2)
+    # the leader's process stands still for 5 s, and so nobody's heartbeat is heard
+    world.clock.advance(5)
+    world.tick(1)
+    assert world.proposed == []
+    world.cut.add(3)
+    assert await world.run(1.3) == []
+    assert await world.run(0.8) == [FenceBroker(3, 1)]
+
+
+async def test_who_does_not_lead_for_certain_answers_nobody_and_judges_nobody() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    await world.run(1)
+    world.nodes[1].certain = False
+    with pytest.raises(NotLeader):
+        world.members[1].answer_beat(2, cbor.encode([1, 1, 1, 1]), memoryview(b""))
+    with pytest.raises(NotLeader):
+        world.members[2].answer_beat(3, cbor.encode([1, 1, 1, 1]), memoryview(b""))
+    world.cut.update((2, 3))
+    assert await world.run(5) == []
+    assert not any(world.held(b) for b in (1, 2, 3))
+
+
+async def test_a_new_judge_waits_one_session() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    await world.run(1)
+    world.cut.add(1)
+    for node in world.nodes.values():
+        node.leads = 2
+    assert await world.run(1.3, 2, 3) == []
+    assert await world.run(0.7, 2, 3) == [FenceBroker(1, 1)]
+
+
+async def test_who_leaves_sends_nothing_more() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    await world.run(1)
+    world.members[3].fall_silent()
+    assert await world.run(2.0) == [FenceBroker(3, 1)]
+
+
+async def test_first_replicas_lead_again_when_they_could_for_long() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    world.apply(CreateTopic("t", 1, 3))
+    first = world.partition().replicas[0]
+    world.apply(FenceBroker(first, 1))
+    world.apply(UnfenceBroker(first, 1))
+    leader = world.partition().leader
+    assert leader is not None and leader != first
+    assert await world.run(40) == []  # it is not in sync
+    state = world.partition()
+    incarnations = {str(b): 1 for b in state.replicas}
+    proposal = IsrProposal(4, 0, state.leader_epoch, state.partition_epoch, list(state.replicas), incarnations)
+    world.apply(AlterIsr(leader, [proposal]))
+    assert await world.run(15) == []
+    assert [type(c) for c in await world.run(20)] == [ElectPreferred]
+    assert world.partition().leader == first
+
+
+async def test_the_timer_runs_by_itself_and_stops() -> None:
+    world = World(1)
+    member = world.members[1]
+    member.start()
+    assert member._timer is not None
+    world.live(1)
+    await member.stop()
+    assert member._timer.cancelled()
+    with pytest.raises(NotLeader):
+        member.answer_beat(1, cbor.encode([1, 1, 1, 1]), memoryview(b""))
+
+
+@pytest.mark.parametrize("body", [b"", b"\xff", cbor.encode([1, 2, 3]), cbor.encode([2, 1, 1, 1]), cbor.encode(1),
+                                  cbor.encode([1, -1, 1, 1]), cbor.encode([1, 2**62, 1, 1]),
+                                  cbor.encode([1, "1", 1, 1]), cbor.encode([1, True, 1, 1])])  # fmt: skip
+def test_what_is_no_heartbeat_is_refused(body: bytes) -> None:
+    with pytest.raises(FlyqError):
+        decode_beat(body)

@@ -1,0 +1,96 @@
+"""What comes from other brokers, and commands that nobody waits for."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from flyq.broker.cluster.peer_dispatcher import PeerDoor
+from flyq.broker.cluster.proposals import MOST, Proposals
+from flyq.metadata.commands.commands import DeleteTopic, decode_command
+from flyq.metadata.commands.reply import refusal
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import NotAvailable, NotReady, UnknownTopicId, UnsupportedVersion
+from flyq.raft.interfaces import Applied
+from flyq.replica.core.messages import PeerFrame
+from flyq.replica.peers.calls import Method
+
+
+class Partitions:
+    def __init__(self) -> None:
+        self.heard: list[Any] = []
+
+    def peer_frame(self, frame: PeerFrame) -> None:
+        self.heard.append(frame)
+
+    def peer_lost(self, peer: int) -> None:
+        self.heard.append(peer)
+
+
+async def test_everything_goes_to_who_it_is_for() -> None:
+    refused: list[int] = []
+    door, partitions, frame = PeerDoor(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
+    door.peer_connected(2)
+    door.peer_frame(2, frame)  # B1: nobody is there yet
+    door.peer_lost(2)
+    door.partitions = partitions
+    door.peer_frame(2, frame)
+    door.peer_lost(2)
+    door.peer_refused(3)
+    assert (partitions.heard, refused) == ([frame, 2], [3])
+
+
+async def test_calls_before_and_after_somebody_serves_them() -> None:
+    door = PeerDoor(lambda peer: None)
+    with pytest.raises(NotReady):
+        door.peer_call(2, Method.FORWARD, b"", memoryview(b""))
+    with pytest.raises(UnsupportedVersion, match="method 77"):
+        door.peer_call(2, 77, b"", memoryview(b""))
+
+    async def answer(peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[bytes]]:
+        return body + bytes(payload), [str(peer).encode()]
+
+    door.serve(Method.FORWARD, answer)
+    assert await door.peer_call(2, Method.FORWARD, b"a", memoryview(b"b")) == (b"ab", [b"2"])
+
+
+async def test_commands_are_sent_and_their_ends_are_only_logged(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.DEBUG)
+    seen: list[int] = []
+    image = MetadataImage("c")
+
+    async def propose(command: bytes) -> Applied:
+        decoded = decode_command(command)
+        assert isinstance(decoded, DeleteTopic)
+        seen.append(decoded.topic_id)
+        if decoded.topic_id == 1:
+            raise NotAvailable("nobody leads")
+        return Applied(1, Outcome(refusal(UnknownTopicId("gone")), (), image, image))
+
+    proposals = Proposals(propose)
+    for topic_id in (1, 2):
+        proposals(DeleteTopic(topic_id))
+    await asyncio.gather(*proposals._tasks)
+    assert seen == [1, 2]
+    assert "DeleteTopic was not confirmed: nobody leads" in caplog.text
+    assert "DeleteTopic was refused: gone" in caplog.text
+
+
+async def test_they_are_bounded_and_end_with_the_broker() -> None:
+    async def propose(command: bytes) -> Applied:
+        await asyncio.Event().wait()
+        raise AssertionError
+
+    proposals = Proposals(propose)
+    for _ in range(MOST + 3):
+        proposals(DeleteTopic(1))
+    assert (len(proposals._tasks), proposals.dropped) == (MOST, 3)
+    await proposals.stop()
+    assert not proposals._tasks
+    proposals(DeleteTopic(1))
+    assert not proposals._tasks

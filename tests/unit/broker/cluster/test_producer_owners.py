@@ -1,0 +1,104 @@
+"""Whose producer ids are: told by the id alone, whatever a broker has seen before."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from flyq.broker.cluster.producer_owners import OWNERS_LEVEL, check_owner, id_for, number_of
+from flyq.broker.native.handlers.init_producer_id import InitProducerIdHandler
+from flyq.metadata.commands.commands import RegisterBroker, encode_command
+from flyq.metadata.commands.security_commands import SECURITY_LEVEL
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import MetadataMachine
+from flyq.model.errors import FencedProducer, InvalidRequest
+from flyq.model.limits import PRODUCER_NUMBER_BITS
+from flyq.model.security import SecurityView
+from flyq.protocol import apis
+from flyq.protocol.messages.producer import InitProducerIdRequest
+from flyq.protocol.request import Request
+from flyq.raft.interfaces import Applied
+
+NAMED = SecurityView(enabled=True, secret=b"s" * 32, index=1)
+OPEN = MetadataImage("c", feature_level=OWNERS_LEVEL)
+SECURE = MetadataImage("c", feature_level=OWNERS_LEVEL, security=NAMED)
+
+
+def batches(*producer_ids: int) -> Any:
+    return [(0, SimpleNamespace(producer_id=producer_id)) for producer_id in producer_ids]
+
+
+def test_an_id_is_good_for_its_owner_only() -> None:
+    ann, bob = id_for(5, "User:ann", SECURE), id_for(5, "User:bob", SECURE)
+    assert ann != bob and number_of(ann, "User:ann", SECURE) == 5
+    check_owner(batches(ann, -1), "User:ann", SECURE)
+    for made_up in (bob, 5, ann + 1, ann + 2**PRODUCER_NUMBER_BITS):
+        with pytest.raises(FencedProducer, match="not given to User:ann; ask for a new one"):
+            check_owner(batches(ann, made_up), "User:ann", SECURE)
+
+
+def test_the_form_of_an_id_stays() -> None:
+    """Producers keep theirs over an upgrade of the brokers."""
+    assert id_for(7, "User:ann", SECURE) == 4518372390723387399
+    assert max(id_for(n, "User:ann", SECURE) for n in range(100)) < 2**62, "what requests may have"
+
+
+def test_there_is_an_end() -> None:
+    id_for(2**PRODUCER_NUMBER_BITS - 1, "User:ann", SECURE)
+    with pytest.raises(InvalidRequest, match="used up"):
+        id_for(2**PRODUCER_NUMBER_BITS, "User:ann", SECURE)
+
+
+def test_without_names_ids_are_numbers_and_anybodys() -> None:
+    assert id_for(5, "anonymous", OPEN) == 5
+    check_owner(batches(5, id_for(6, "User:ann", SECURE)), "anonymous", OPEN)
+
+
+class Consensus:
+    """Applies at once."""
+
+    def __init__(self, *levels: int) -> None:
+        self.machine = MetadataMachine("c")
+        for number, level in enumerate(levels, 1):
+            self.register(number, level)
+        image = self.machine.image.with_feature_level(self.machine.image.index, SECURITY_LEVEL)
+        self.machine.image = image.with_security(image.index, NAMED)
+
+    def register(self, number: int, level: int, life: int = 1) -> None:
+        self.apply(encode_command(RegisterBroker(number, life, bytes(8), {}, level=level)))
+
+    def apply(self, command: bytes) -> Applied:
+        index = self.machine.image.index + 1
+        return Applied(index, self.machine.apply(index, command))
+
+    async def propose(self, command: bytes) -> Applied:
+        return self.apply(command)
+
+
+async def test_ids_have_owners_once_every_broker_knows_of_them(
+    world: Any, make_request: Callable[..., Request]
+) -> None:
+    """An upgrade, broker by broker: until its end ids are what older brokers understand."""
+    consensus = world.services.consensus = Consensus(OWNERS_LEVEL, SECURITY_LEVEL)
+    world.services.image = lambda: consensus.machine.image
+    handler = InitProducerIdHandler(world.services)
+
+    async def ask(*identity: int, user: str = "ann") -> tuple[int, int]:
+        request = make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity))
+        request.peer.principal = f"User:{user}"
+        answer: Any = (await handler(request)).message
+        return answer.producer_id, answer.producer_epoch
+
+    assert await ask() == (0, 0)
+    check_owner(batches(0), "User:bob", consensus.machine.image)
+    consensus.register(2, OWNERS_LEVEL, life=2)
+    assert await ask(0, 0) == (id_for(1, "User:ann", SECURE), 0), "an id without an owner is replaced"
+    with pytest.raises(FencedProducer):
+        check_owner(batches(0), "User:ann", consensus.machine.image)
+    own = id_for(1, "User:ann", SECURE)
+    assert await ask(own, 0) == (own, 1)
+    assert await ask(own, 0, user="bob") == (id_for(2, "User:bob", SECURE), 0)
+    assert await ask(own, 1) == (own, 2), "nobody else can raise it"

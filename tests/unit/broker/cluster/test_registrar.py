@@ -1,0 +1,202 @@
+"""Registering one life (B1) against a scripted consensus."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import count
+from typing import Any
+
+import pytest
+
+from flyq.broker.cluster import registrar as joining_module
+from flyq.broker.cluster.registrar import LEVEL, BrokerRegistrar
+from flyq.host.clock import ManualClock, SystemClock
+from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker, decode_command, encode_command
+from flyq.metadata.machine import MetadataMachine
+from flyq.model.errors import (
+    FlyqError,
+    InvalidRequest,
+    NotAvailable,
+    OutcomeUnknown,
+    StorageFailed,
+    StorageFull,
+)
+from flyq.model.ids import PartitionId
+from flyq.raft.interfaces import Applied
+from flyq.replica.liveness import registration
+from flyq.storage.datadir.open_report import OpenReport
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.manager import LogManager
+from tests.support.sim_filesystem import SimFileSystem
+
+ENDPOINTS = {"client": BrokerEndpoint("h", 1)}
+
+
+class World:
+    """A data folder and the metadata. `script`: what becomes of the next proposals before one is applied."""
+
+    def __init__(self) -> None:
+        self.fs = SimFileSystem(1)
+        self.machine = MetadataMachine("c")
+        self.index = 0
+        self.script: list[FlyqError] = []
+        self.proposed: list[RegisterBroker] = []
+        self.lost = False
+        self.raised: list[int] = []
+        self.room = False
+
+    def logs(self) -> LogManager:
+        logs = LogManager(self.fs, "/data", "c", ManualClock(), FileCache(), broker_id=1)
+        logs.lock()
+        return logs
+
+    async def propose(self, command: bytes) -> Applied:
+        decoded = decode_command(command)
+        assert isinstance(decoded, RegisterBroker)
+        self.proposed.append(decoded)
+        if self.script:
+            error = self.script.pop(0)
+            if isinstance(error, OutcomeUnknown):
+                self.apply(command)
+            raise error
+        return Applied(self.index, self.apply(command))
+
+    def apply(self, command: bytes) -> Any:
+        self.index += 1
+        return self.machine.apply(self.index, command)
+
+    def joining(self, logs: LogManager, **options: Any) -> BrokerRegistrar:
+        return BrokerRegistrar(
+            logs,
+            1,
+            lambda: self.machine.image,
+            SystemClock(),
+            self.propose,
+            make_room=lambda: self.room,
+            on_raised=lambda life: self.raised.append(life.incarnation),
+            **options,
+        )
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(joining_module, "WAIT_SECONDS", 0.001)
+    monkeypatch.setattr(registration, "AGAIN_SECONDS", 0.002)
+
+
+async def test_a_life_is_registered_and_that_is_written_down() -> None:
+    world = World()
+    logs = world.logs()
+    joining = world.joining(logs)
+    assert joining.reason
+    await joining.join(ENDPOINTS, "a", OpenReport())
+    known = world.machine.image.brokers[1]
+    assert (known.incarnation, known.nonce, known.rack) == (1, logs.life.nonce, "a")
+    assert joining.reason == "it notes that it is"
+    logs.close_all(clean=False)
+    again = world.logs()
+    assert again.life.tried == ((1, known.nonce), (2, again.life.nonce))
+
+
+async def test_a_number_that_is_taken_is_raised_above(caplog: pytest.LogCaptureFixture) -> None:
+    world = World()
+    other = RegisterBroker(1, 7, bytes(16), ENDPOINTS, tried=[(7, bytes(16))])
+    world.apply(encode_command(other))
+    logs = world.logs()
+    await world.joining(logs).join(ENDPOINTS, None, OpenReport())
+    assert world.machine.image.brokers[1].incarnation == logs.life.incarnation == 8
+    assert world.raised == [8]
+    assert "a later life of broker 1, number 7: this data folder is an older copy" in caplog.text
+
+
+@pytest.mark.parametrize("error", [NotAvailable("nobody leads"), OutcomeUnknown("lost")])
+async def test_it_is_tried_again_until_it_is_applied(error: FlyqError) -> None:
+    world = World()
+    world.script = [error, type(error)(error.message)]
+    await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
+    assert world.machine.image.brokers[1].incarnation == 1
+    # an unknown outcome that took effect is seen in metadata, and not proposed again
+    assert len(world.proposed) == (1 if isinstance(error, OutcomeUnknown) else 3)
+
+
+async def test_the_reason_is_told_while_it_waits() -> None:
+    world = World()
+    seen: list[str] = []
+    joining = world.joining(world.logs())
+    propose: Callable[[bytes], Any] = world.propose
+
+    async def watching(command: bytes) -> Applied:
+        seen.append(joining.reason)
+        applied: Applied = await propose(command)
+        return applied
+
+    joining._propose = watching
+    world.script = [NotAvailable("nobody leads")]
+    await joining.join(ENDPOINTS, None, OpenReport())
+    assert seen[1] == "nobody leads"
+
+
+@pytest.mark.parametrize("error", [StorageFailed("eio"), InvalidRequest("no")])
+async def test_what_no_patience_helps_is_raised(error: FlyqError) -> None:
+    world = World()
+    world.script = [error]
+    with pytest.raises(type(error)):
+        await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
+
+
+async def test_a_refusal_for_good_is_raised() -> None:
+    """M9: a cluster at a level that this version does not speak."""
+    world = World()
+    world.machine.image = world.machine.image.with_feature_level(1, LEVEL + 1)
+    world.index = 1
+    with pytest.raises(FlyqError, match=f"speaks feature level {LEVEL}, the cluster is at {LEVEL + 1}"):
+        await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
+
+
+async def test_a_full_disk_gets_the_ballast_or_is_the_end_of_who_is_alone() -> None:
+    world = World()
+    world.script, world.room = [StorageFull("full")], True
+    await world.joining(world.logs(), patient=False).join(ENDPOINTS, None, OpenReport())
+    assert 1 in world.machine.image.brokers
+    world = World()
+    world.script = [StorageFull("full")]
+    with pytest.raises(StorageFull):
+        await world.joining(world.logs(), patient=False).join(ENDPOINTS, None, OpenReport())
+    world = World()
+    world.script = [StorageFull("full")]
+    await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
+    assert 1 in world.machine.image.brokers
+
+
+async def test_what_it_notes_of_its_life_waits_for_room_unless_it_is_alone() -> None:
+    """Chaos found it: a broker that started on a full disk ended once it was registered."""
+
+    def full(world: World) -> BrokerRegistrar:
+        """Until somebody has asked for room five times."""
+        world.apply(encode_command(RegisterBroker(1, 7, bytes(16), ENDPOINTS, tried=[(7, bytes(16))])))
+        joining = world.joining(world.logs())
+        world.fs.limit_space(0)
+        asked = count(1)
+
+        def make_room() -> bool:
+            if next(asked) == 5:
+                world.fs.limit_space(None)
+            return False
+
+        joining._make_room = make_room
+        return joining
+
+    world = World()
+    await full(world).join(ENDPOINTS, None, OpenReport())
+    assert world.machine.image.brokers[1].incarnation == 8
+    alone = full(World())
+    alone._patient = False
+    with pytest.raises(StorageFull):
+        await alone.join(ENDPOINTS, None, OpenReport())
+
+
+async def test_damage_is_told() -> None:
+    world = World()
+    report = OpenReport(missing=[PartitionId(9, 1)])
+    await world.joining(world.logs()).join(ENDPOINTS, None, report)
+    assert world.proposed[0].damaged == [(9, 1)]

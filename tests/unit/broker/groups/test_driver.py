@@ -1,0 +1,166 @@
+"""The shell of groups: commits on their way to consensus and back, and who waits when it ends."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from flyq.broker.groups.driver import GroupShell
+from flyq.groups.commits import Done
+from flyq.host.clock import ManualClock, SystemClock
+from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker, decode_command, encode_command
+from flyq.metadata.commands.group_commands import (
+    Commit,
+    CommitOffsets,
+    CommittedOffset,
+    CreateOffsetsTopic,
+    JoinGroup,
+    RemoveMember,
+)
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import MetadataMachine, Outcome
+from flyq.model.errors import BrokerShuttingDown, NotAvailable, NotOwner, OutcomeUnknown
+from flyq.protocol.messages.group import LEAVE, GroupHeartbeatRequest
+from flyq.raft.interfaces import Applied
+
+
+class FakeConsensus:
+    """Answers what it is told to, when it is told to."""
+
+    def __init__(self) -> None:
+        self.commands: list[CommitOffsets] = []
+        self.answer: Any = None
+        self.gate = asyncio.Event()
+        self.gate.set()
+        self.reached = asyncio.Event()
+
+    async def propose(self, data: bytes) -> Applied:
+        command = decode_command(data)
+        assert isinstance(command, CommitOffsets)
+        self.commands.append(command)
+        self.reached.set()
+        await self.gate.wait()
+        if isinstance(self.answer, Exception):
+            raise self.answer
+        results = [[self.answer or (0, 7) for _ in commit.offsets] for commit in command.commits]
+        image = MetadataImage("c")
+        return Applied(7, Outcome(Reply({"results": results}), (), image, image))
+
+
+@pytest.fixture
+def consensus() -> FakeConsensus:
+    return FakeConsensus()
+
+
+@pytest.fixture
+async def shell(consensus: FakeConsensus) -> AsyncIterator[GroupShell]:
+    shell = GroupShell(1, MetadataImage("c"), SystemClock(), lambda: True, consensus.propose)
+    yield shell
+    await shell.stop()
+
+
+def commit(offset: int = 1) -> Commit:
+    return Commit(b"g", b"m", 5, offset, 9, [CommittedOffset(4, 0, offset)])
+
+
+def whole(done: Done) -> Done:
+    return done
+
+
+async def test_commits_of_one_moment_share_a_command(shell: GroupShell, consensus: FakeConsensus) -> None:
+    waiting = [shell.commit(commit(n), whole, 5) for n in range(1, 30)]
+    found = await asyncio.gather(*waiting)
+    assert sum(len(command.commits) for command in consensus.commands) == 29
+    assert len(consensus.commands) < 10  # one, where the machine is not slow
+    assert {done.outcomes[0].entry_index for done in found} == {7}
+
+
+async def test_what_comes_meanwhile_goes_together(shell: GroupShell, consensus: FakeConsensus) -> None:
+    consensus.gate.clear()
+    first = shell.commit(commit(1), whole, 5)
+    await consensus.reached.wait()
+    waiting = [shell.commit(commit(n), whole, 5) for n in range(2, 12)]
+    consensus.gate.set()
+    await asyncio.gather(first, *waiting)
+    assert [len(command.commits) for command in consensus.commands] == [1, 10]
+
+
+async def test_refusals_are_told(shell: GroupShell, consensus: FakeConsensus) -> None:
+    consensus.answer = (NotOwner.code, 3)
+    done = await shell.commit(commit(), whole, 5)
+    assert isinstance(done.outcomes[0].error, NotOwner)
+    consensus.answer = NotAvailable("nobody leads")
+    with pytest.raises(NotAvailable):
+        await shell.commit(commit(), whole, 5)
+
+
+async def test_no_answer_in_time_is_an_unknown_outcome(shell: GroupShell, consensus: FakeConsensus) -> None:
+    consensus.gate.clear()
+    late = shell.commit(commit(), whole, 0.02)
+    with pytest.raises(OutcomeUnknown):
+        await late
+    consensus.gate.set()  # and the answer that comes after all hurts nobody
+    assert (await shell.commit(commit(2), whole, 5)).outcomes[0].error is None
+
+
+async def test_who_gave_up_hurts_nobody(shell: GroupShell, consensus: FakeConsensus) -> None:
+    gone, stays = shell.commit(commit(1), whole, 5), shell.commit(commit(2), whole, 5)
+    gone.cancel()
+    assert (await stays).outcomes[0].error is None
+
+
+async def test_the_end_answers_everybody(shell: GroupShell, consensus: FakeConsensus) -> None:
+    consensus.gate.clear()
+    under_way = shell.commit(commit(1), whole, 5)
+    await consensus.reached.wait()
+    waits = shell.commit(commit(2), whole, 5)
+    await shell.stop()
+    for answer in (under_way, waits):
+        with pytest.raises(OutcomeUnknown):
+            await answer
+    with pytest.raises(BrokerShuttingDown):
+        shell.commit(commit(3), whole, 5)
+    request = GroupHeartbeatRequest(b"g", b"m", 0, 1, topics=["t"])
+    with pytest.raises(BrokerShuttingDown):
+        await shell.heartbeat(request, "", "")
+
+
+async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
+    """One proposal of a kind for each member, however long nobody answers; and another when that one has failed."""
+    machine = MetadataMachine("c")
+    setup: list[Command] = [
+        RegisterBroker(1, 1, b"n" * 16, {"client": BrokerEndpoint("h", 1)}),
+        CreateOffsetsTopic(),
+        JoinGroup(1, b"g", b"m", ["t"], 1000, 10**6),
+    ]
+    for index, command in enumerate(setup, 1):
+        machine.apply(index, encode_command(command)).reply.unwrap()
+    asked: list[asyncio.Future[Applied]] = []
+
+    def propose(data: bytes) -> asyncio.Future[Applied]:
+        assert isinstance(decode_command(data), RemoveMember)
+        asked.append(asyncio.get_running_loop().create_future())
+        return asked[-1]
+
+    clock = ManualClock()
+    shell = GroupShell(1, machine.image, clock, lambda: True, propose)
+
+    async def leave(times: int) -> None:
+        for seq in range(times):
+            clock.advance(2)  # the coordinator repeats what metadata does not show after a second
+            shell.heartbeat(GroupHeartbeatRequest(b"g", b"m", LEAVE, seq), "", "").add_done_callback(
+                asyncio.Future.exception
+            )
+            await asyncio.sleep(0)
+
+    await leave(50)
+    assert len(asked) == 1
+    asked[0].set_exception(NotAvailable("nobody leads"))
+    await asyncio.sleep(0.01)
+    await leave(50)
+    assert len(asked) == 2
+    await shell.stop()

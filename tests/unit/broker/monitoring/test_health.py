@@ -1,0 +1,80 @@
+"""Health is a pure judgement with reasons."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.broker.monitoring import health
+from flyq.broker.monitoring.health import HealthFacts
+from flyq.model import reasons as codes
+from flyq.model.ids import PartitionId
+
+GOOD = HealthFacts(started=True, leader=1, disk_free=50, disk_total=100)
+
+
+def not_alive(facts: HealthFacts) -> list[str]:
+    return [reason.text for reason in health.not_alive(facts)]
+
+
+def not_ready(facts: HealthFacts) -> list[str]:
+    return [reason.text for reason in health.not_ready(facts)]
+
+
+def not_healthy(facts: HealthFacts) -> list[str]:
+    return [reason.text for reason in health.not_healthy(facts)]
+
+
+def test_reasons_have_codes() -> None:
+    facts = changed(
+        failure="x", leader=None, apart=["y"], offline={PartitionId(1, 0): "z"}, damaged=["t-0"], disk_free=1
+    )
+    assert [reason.code for reason in health.not_healthy(facts)] == [
+        codes.BROKER_FAILED, codes.NO_CONTROLLER, codes.BROKER_APART, codes.OFFLINE, codes.DAMAGED_DATA,
+        codes.DISK_FULL,
+    ]  # fmt: skip
+    assert [reason.code for reason in health.not_ready(changed(started=False))] == [codes.BROKER_STARTING]
+    assert [reason.code for reason in health.not_ready(changed(stopping=True))] == [codes.BROKER_STOPPING]
+
+
+def changed(**changes: object) -> HealthFacts:
+    return msgspec.structs.replace(GOOD, **changes)
+
+
+def test_all_is_well() -> None:
+    assert not_alive(GOOD) == not_ready(GOOD) == not_healthy(GOOD) == []
+
+
+def test_a_fatal_failure_is_told_everywhere() -> None:
+    facts = changed(failure="fsync failed on /data")
+    for reasons in (not_alive(facts), not_ready(facts), not_healthy(facts)):
+        assert "fsync failed on /data" in reasons[0]
+
+
+def test_starting_stopping_and_leaderless_are_alive_but_not_ready() -> None:
+    for facts in (changed(started=False), changed(stopping=True), changed(leader=None)):
+        assert not_alive(facts) == []
+        assert len(not_ready(facts)) == 1
+
+
+def test_an_offline_partition_is_ready_but_not_healthy() -> None:
+    offline = {PartitionId(7, n): "checksum at offset 12" for n in range(30)}
+    facts = changed(offline=offline)
+    assert not_ready(facts) == []
+    reasons = not_healthy(facts)
+    assert "partition 7/0 is offline: checksum at offset 12" in reasons
+    assert reasons[-1] == "10 more partitions are offline"
+
+
+def test_a_nearly_full_disk_is_not_healthy() -> None:
+    assert "nearly full" in not_healthy(changed(disk_free=4))[0]
+    assert not_healthy(changed(disk_free=5)) == []
+    assert not_healthy(changed(disk_free=None)) == []
+
+
+def test_apart_from_its_cluster_it_is_not_ready_and_says_why() -> None:
+    facts = changed(apart=["the cluster counts this broker as gone"])
+    assert not_alive(facts) == []
+    assert not_ready(facts) == ["the cluster counts this broker as gone"]
+    starting = changed(started=False, apart=["it is not registered: nobody leads"])
+    assert not_ready(starting) == ["the broker is starting", "it is not registered: nobody leads"]
+    assert not_ready(changed(stopping=True, apart=["x"])) == ["the broker is shutting down"]

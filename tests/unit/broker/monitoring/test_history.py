@@ -1,0 +1,255 @@
+"""A broker's short memory: numbers, events, and how groups' lag went."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from flyq.broker.groups.lag import Lag
+from flyq.broker.monitoring import history as history_module
+from flyq.broker.monitoring.history import KEPT_TREND, History, together
+from flyq.broker.monitoring.recent_events import KEPT, RecentEvents
+from flyq.broker.monitoring.recent_metrics import Totals, quantile_us, read_totals, sample
+from flyq.broker.services.audited import noted
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.host.clock import ManualClock
+from flyq.metadata.image.image import BrokerState, MetadataImage, PartitionState, TopicState
+from flyq.model.errors import FlyqError, UnknownTopic
+from flyq.model.security import Operation, ResourceKind
+from flyq.protocol import apis
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages import security as s
+from flyq.protocol.messages.history import DescribeHistoryRequest, GroupTrend
+from flyq.protocol.request import Peer, Reply, Request
+from flyq.telemetry.metrics import Metrics
+
+
+def request(api: apis.Api, message: m.Message) -> Request:
+    return Request(api, 1, 0, message, memoryview(b""), Peer("1.2.3.4:5", client_id="shop"))
+
+
+# -- numbers ----------------------------------------------------------------------------------------------
+
+
+def test_quantiles_are_of_what_happened_in_between() -> None:
+    bounds = (0.001, 0.01, 0.1)
+    before = (bounds, (1000, 0, 0, 0))
+    assert quantile_us(before, before) == -1
+    assert quantile_us(before, (bounds, (1000, 100, 0, 0))) == round((0.001 + 0.009 * 0.99) * 1e6)
+    assert quantile_us(before, (bounds, (1000, 0, 0, 1))) == 200_000
+    assert quantile_us(((), (0,)), (bounds, (0, 0, 50, 50))) == 200_000
+
+
+def test_samples_count_what_the_metrics_did() -> None:
+    metrics = Metrics()
+    counts = BrokerMetrics(metrics)
+    counts.topic("a").received_bytes.value += 10
+    before = read_totals(metrics)
+    counts.topic("a").received_bytes.value += 5
+    counts.topic("b").received_records.value += 3
+    counts.request("produce", 0.002, 0)
+    counts.request("fetch", 0.002, 7)
+    found = sample(before, read_totals(metrics), 9_000, 2_000, 4)
+    assert (found.received_bytes, found.received_records, found.requests, found.errors) == (5, 3, 2, 1)
+    assert 1_000 < found.produce_p99_us <= 2_500
+    assert (found.fsync_p99_us, found.leader_changes) == (-1, 4)
+    counts.forget_topic("a")
+    assert sample(read_totals(metrics), Totals(), 1, 1, 0).received_bytes == 0, "never below 0"
+
+
+# -- events -----------------------------------------------------------------------------------------------
+
+
+def image(
+    leaders: dict[int, int | None], *, isr: tuple[int, ...] = (1, 2), fenced: int = 0, index: int = 1
+) -> MetadataImage:
+    states = tuple(PartitionState(7, n, (1, 2), isr, (), leader, 1, 1) for n, leader in leaders.items())
+    topic = TopicState("orders", 7, {}, states)
+    brokers = {b: BrokerState(b, 1, b"", {}, fenced=b == fenced) for b in (1, 2)}
+    return MetadataImage(
+        "c", index=index, brokers=brokers, topics_by_name={"orders": topic}, topics_by_id={7: topic}, partition_count=1
+    )
+
+
+def texts(events: RecentEvents) -> list[str]:
+    return [event.text for event in events.since(0)]
+
+
+def test_a_broker_that_is_lost_is_few_events_whatever_it_led() -> None:
+    events = RecentEvents(ManualClock().wall_ms)
+    before = image(dict.fromkeys(range(500), 2))
+    events.changed(before, image(dict.fromkeys(range(500), 1), isr=(1,), fenced=2, index=2), None)
+    broker, leaders, replicas = texts(events)
+    assert broker == "broker 2 is not heard any more: it is fenced and leads nothing"
+    assert leaders == "500 partitions have another leader (broker 2 to broker 1: 500)"
+    assert replicas.startswith("broker 2 is not in sync: orders-0, orders-1,")
+    assert events.leader_changes == 500
+    assert {event.index for event in events.since(0)} == {2}
+
+
+def test_topics_and_single_partitions_are_named() -> None:
+    clock = ManualClock()
+    events = RecentEvents(clock.wall_ms)
+    empty = MetadataImage("c", brokers=image({}).brokers)
+    for before, after in (
+        (empty, image({0: 1})),
+        (image({0: 1}), image({0: None})),
+        (image({0: None}), image({0: 2})),
+        (image({0: 1}), empty),
+    ):
+        clock.advance(1)
+        events.changed(before, after, None)
+    assert texts(events) == [
+        "created: orders", "orders-0 has no leader", "orders-0 is led by broker 2 now", "deleted: orders",
+    ]  # fmt: skip
+
+
+def test_slow_requests_together_are_one_event_and_none_pushes_out_others() -> None:
+    clock = ManualClock()
+    events = RecentEvents(clock.wall_ms)
+    events.add("admin", "kept")
+    for _ in range(50):
+        events.request(apis.PRODUCE, 1.5, 0)
+    events.request(apis.FETCH, 30.0, 0)
+    events.request(apis.PRODUCE, 0.5, 0)
+    assert texts(events) == ["kept", "50 requests produce took up to 1.5 s"]
+    for _ in range(2 * KEPT):
+        clock.advance(60)
+        events.request(apis.PRODUCE, 2.0, 9)
+    assert len(texts(events)) == KEPT + 1
+    assert texts(events)[0] == "kept"
+
+
+def test_records_that_are_gone_are_told() -> None:
+    events = RecentEvents(ManualClock().wall_ms)
+    events.log_starts({("a", 0): 5, ("b", 0): 0})
+    events.log_starts({("a", 0): 1200, ("b", 0): 0, ("c", 0): 7})
+    assert texts(events) == ["old records of a-0 are gone: it begins at 1,200 now"], "c came from another leader"
+    events.log_starts({("a", 0): 1300, ("b", 0): 1, ("c", 0): 7})
+    assert texts(events)[1:] == ["old records are gone: a-0, b-0"]
+
+
+async def test_changes_are_noted_with_who_made_them_and_what_came_of_them() -> None:
+    events = RecentEvents(ManualClock().wall_ms)
+    results: list[Any] = [
+        Reply(m.TopicsResponse([m.TopicResult(name="a")])),
+        Reply(m.TopicsResponse([m.TopicResult(error=UnknownTopic.code, message="there is no topic 'a'")])),
+        UnknownTopic("not at all"),
+    ]
+
+    async def handler(_: Request) -> Reply:
+        result = results.pop(0)
+        if isinstance(result, FlyqError):
+            raise result
+        assert isinstance(result, Reply)
+        return result
+
+    handle = noted(apis.DELETE_TOPICS, handler, events, lambda: image({}))
+    ask = request(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a"]))
+    for _ in range(2):
+        await handle(ask)  # type: ignore[misc]
+    with pytest.raises(UnknownTopic):
+        await handle(ask)  # type: ignore[misc]
+    assert texts(events) == [
+        "delete topics a", "delete topics a: there is no topic 'a'", "delete topics a: not at all",
+    ]  # fmt: skip
+    assert events.since(0)[0].who == "shop at 1.2.3.4:5"
+
+
+def test_changes_of_users_and_rules_are_noted_without_secrets() -> None:
+    events = RecentEvents(ManualClock().wall_ms)
+    acl = s.AclInfo("User:ann", Operation.READ, ResourceKind.TOPIC, "shop.", prefix=True)
+    scram = s.Scram(b"saltsalt", 4096, b"k" * 32, b"k" * 32)
+    for api, message in (
+        (apis.ALTER_USERS, s.AlterUsersRequest([s.UserChange(s.Change.CREATE, "ann", scram)])),
+        (apis.ALTER_TOKENS, s.AlterTokensRequest([s.TokenChange(s.Change.DELETE, "ann", "0" * 16)])),
+        (apis.ALTER_ACLS, s.AlterAclsRequest([acl], [acl], enabled=True)),
+        (apis.ALTER_QUOTA, s.AlterQuotaRequest("User:*", {"groups": 1})),
+    ):
+        asked = request(api, message)
+        asked.peer.principal = "User:admin"
+        noted(api, lambda _: Reply(s.AlterQuotaResponse()), events, lambda: image({}))(asked)
+    assert texts(events) == [
+        "alter users create ann",
+        "alter tokens delete 0000000000000000 of ann",
+        "alter acls enforced, + allow User:ann read on topic shop.*, - allow User:ann read on topic shop.*",
+        "alter quota User:*, groups=1",
+    ]
+    assert {event.who for event in events.since(0)} == {"User:admin at 1.2.3.4:5"}
+
+
+def test_what_only_looks_is_not_noted() -> None:
+    events = RecentEvents(ManualClock().wall_ms)
+    done = Reply(m.TopicsResponse([]))
+    assert noted(apis.METADATA, lambda _: done, events, lambda: image({}))(request(apis.METADATA, m.MetadataRequest()))
+    handle = noted(apis.CREATE_TOPICS, lambda _: done, events, lambda: image({}))
+    handle(request(apis.CREATE_TOPICS, m.CreateTopicsRequest([m.NewTopic("a")], validate_only=True)))
+    assert texts(events) == []
+
+
+# -- all of it --------------------------------------------------------------------------------------------
+
+
+async def test_history_remembers_and_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history_module, "SAMPLE_MS", 20)
+    monkeypatch.setattr(history_module, "TREND_MS", 20)
+    metrics, loop = Metrics(), asyncio.get_running_loop()
+    BrokerMetrics(metrics)
+
+    def wall_ms() -> int:
+        return 1_000_000 + round(loop.time() * 1000)
+
+    async def refresh() -> None:
+        """The rows are there."""
+
+    async def in_sync() -> dict[Any, int]:
+        return {(b"g", "t", 0): 5, (b"g", "t", 1): 2}
+
+    rows = [Lag(b"g", "t", 0, 5, 1.5), Lag(b"g", "t", 1, 2, None)]
+    lag: Any = SimpleNamespace(rows=rows, refresh=refresh, in_sync=in_sync)
+    history = History(3, metrics, RecentEvents(wall_ms), lag, wall_ms)
+    history.start()
+    wanted = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(groups=True))
+    async with asyncio.timeout(20):
+        while True:
+            answer: Any = (await history(wanted)).message
+            if len(answer.samples) > 2 and answer.groups[0].trend:
+                break
+            await asyncio.sleep(0.01)
+    history.stop()
+    assert answer.broker_id == 3
+    assert [one.at_ms for one in answer.samples] == sorted(one.at_ms for one in answer.samples)
+    assert (answer.groups[0].lag, answer.groups[0].lag_ms, answer.groups[0].trend[-1]) == (7, 1500, 7)
+    newest = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(since_ms=answer.samples[-1].at_ms, events=False))
+    assert (await history(newest)).message.samples[0] == answer.samples[-1]  # type: ignore[attr-defined]
+
+
+async def test_whoever_leads_a_partition_now_tells_how_its_lag_went_before() -> None:
+    """The leader that died took that with it, and the group seemed to have had less lag."""
+    lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", 0, 30, None)])
+    history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
+    for behind in (10, 20, 30):
+        history.remember({(b"g", "t", 0): behind, (b"g", "t", 1): 100 + behind})
+    assert await history.behind() == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
+    lag.rows.append(Lag(b"g", "t", 1, 130, 1.5))  # its leader is gone
+    assert await history.behind() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
+
+
+async def test_a_trend_has_an_end_and_so_has_their_number(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history_module, "MOST_TRENDS", 2)
+    lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", n, 1, None) for n in range(3)])
+    history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
+    for _ in range(KEPT_TREND + 5):
+        history.remember({(b"g", "t", n): 1 for n in range(3)})
+    assert [len(trend) for trend in history._trends.values()] == [KEPT_TREND] * 2
+    history.remember({})
+    assert not history._trends
+
+
+def test_what_a_broker_does_not_know_is_not_nothing() -> None:
+    """One that has just started knows no past of what it leads: that looked like a group that had fallen behind."""
+    assert together([5, 6, 7], [1]) == together([1], [5, 6, 7]) == [6, 7, 8]
+    assert together([], [1, 2]) == together([1, 2], []) == [1, 2]

@@ -1,0 +1,100 @@
+"""Producer ids come in blocks, each once, and the next block is asked for early (M6)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from flyq.broker.native.handlers.init_producer_id import InitProducerIdHandler
+from flyq.broker.services.producer_ids import ProducerIds
+from flyq.metadata.machine import MetadataMachine
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown
+from flyq.protocol import apis
+from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
+from flyq.protocol.request import Request
+from flyq.raft.interfaces import Applied
+from tests.support.timeouts import HANG_SECONDS
+
+MakeRequest = Callable[..., Request]
+
+
+class Consensus:
+    """Applies at once, after the errors that it is told to raise."""
+
+    def __init__(self) -> None:
+        self.machine = MetadataMachine("c")
+        self.index = 0
+        self.errors: list[FlyqError] = []
+        self.gate: asyncio.Event | None = None
+
+    async def propose(self, command: bytes) -> Applied:
+        await asyncio.sleep(0)
+        if self.gate is not None:
+            await self.gate.wait()
+        if self.errors:
+            raise self.errors.pop()
+        self.index += 1
+        return Applied(self.index, self.machine.apply(self.index, command))
+
+
+@pytest.fixture
+def consensus(world: Any) -> Consensus:
+    world.services.consensus = Consensus()
+    return world.services.consensus
+
+
+async def test_every_id_is_given_once(world: Any, consensus: Consensus) -> None:
+    one, other = ProducerIds(world.services, 8), ProducerIds(world.services, 8)
+    taken = await asyncio.gather(*(ids.take() for ids in (one, other) for _ in range(30)))
+    assert len(set(taken)) == 60
+    assert consensus.index <= 12
+
+
+async def test_the_next_block_is_fetched_early(world: Any, consensus: Consensus) -> None:
+    ids = ProducerIds(world.services, 8)
+    for _ in range(5):
+        await ids.take()
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert consensus.index == 2
+    consensus.gate = asyncio.Event()
+    for _ in range(11):
+        async with asyncio.timeout(HANG_SECONDS):
+            await ids.take()
+    consensus.gate.set()
+    await ids.take()
+
+
+async def test_a_failed_refill_is_told_and_tried_again(world: Any, consensus: Consensus) -> None:
+    ids = ProducerIds(world.services, 8)
+    consensus.errors = [BrokerBusy("later")]
+    found = await asyncio.gather(ids.take(), ids.take(), return_exceptions=True)
+    assert [type(one) for one in found] == [BrokerBusy, BrokerBusy]
+    assert await ids.take() == 0
+
+
+async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus) -> None:
+    ids = ProducerIds(world.services, 8)
+    consensus.errors = [OutcomeUnknown(""), OutcomeUnknown("")]
+    assert await ids.take() == 0
+    consensus.errors = [OutcomeUnknown("")] * 3
+    with pytest.raises(OutcomeUnknown):
+        await ids.bump(0, 0)
+
+
+async def test_the_handler(world: Any, consensus: Consensus, make_request: MakeRequest) -> None:
+    handler = InitProducerIdHandler(world.services)
+
+    async def ask(*identity: int) -> Any:
+        return (await handler(make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity)))).message
+
+    assert await ask() == InitProducerIdResponse(0, 0)
+    assert await ask() == InitProducerIdResponse(1, 0)
+    assert await ask(1, 0) == InitProducerIdResponse(1, 1)
+    assert await ask(1, 32_767) == InitProducerIdResponse(1000, 0), "past the last epoch it is another id"
+    for identity in ((1, -1), (-1, 3), (10**9, 0)):
+        with pytest.raises(InvalidRequest):
+            await ask(*identity)

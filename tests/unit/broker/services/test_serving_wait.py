@@ -1,0 +1,164 @@
+"""Creation is answered when the topic can be written wherever it lies."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from flyq.broker.services import serving_wait
+from flyq.broker.services.serving_wait import ServingWait
+from flyq.metadata.commands.commands import (
+    BrokerEndpoint,
+    Command,
+    CreateTopic,
+    FenceBroker,
+    RegisterBroker,
+    UnfenceBroker,
+    encode_command,
+)
+from flyq.metadata.machine import MetadataMachine
+from flyq.model import cbor
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotReady, PartitionOffline, RequestTimedOut
+from flyq.model.ids import PartitionId
+from flyq.replica.peers.calls import Method
+
+
+class Waits:
+    def __init__(self) -> None:
+        self.served = asyncio.Event()
+        self.asked: list[list[PartitionId]] = []
+        self.offline: PartitionOffline | None = None
+
+    async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
+        self.asked.append(list(partition_ids))
+        if self.offline is not None:
+            raise self.offline
+        try:
+            async with asyncio.timeout(timeout):
+                await self.served.wait()
+        except TimeoutError:
+            raise RequestTimedOut("not served yet") from None
+
+
+class World:
+    """Brokers 1 to 3; broker 1 waits."""
+
+    def __init__(self) -> None:
+        self.machine = MetadataMachine("c")
+        self.index = 0
+        for broker in (1, 2, 3):
+            self.apply(RegisterBroker(broker, 1, bytes(8), {"client": BrokerEndpoint("h", 1)}, tried=[(1, bytes(8))]))
+        self.apply(CreateTopic("t", 3, 2))
+        self.waits = {broker: Waits() for broker in (1, 2, 3)}
+        self.sides = {b: ServingWait(b, self.waits[b], lambda: self.machine.image, self) for b in (1, 2, 3)}
+        self.script: dict[int, list[FlyqError]] = {2: [], 3: []}
+        self.calls = 0
+
+    def apply(self, command: Command) -> None:
+        self.index += 1
+        self.machine.apply(self.index, encode_command(command)).reply.unwrap()
+
+    async def call(
+        self, peer: int, method: int, body: bytes, payload: Sequence[Any] = (), *, timeout: float
+    ) -> tuple[bytes, memoryview]:
+        assert method == Method.WAIT_SERVING
+        self.calls += 1
+        if self.script[peer]:
+            raise self.script[peer].pop(0)
+        head, _ = await self.sides[peer].answer(1, body, memoryview(b""))
+        return head, memoryview(b"")
+
+    async def wait(self, seconds: float) -> None:
+        await self.sides[1].wait(4, 3, asyncio.get_running_loop().time() + seconds)
+
+
+async def test_it_returns_when_the_last_one_serves() -> None:
+    world = World()
+    task = asyncio.ensure_future(world.wait(5))
+    world.waits[1].served.set()
+    world.waits[2].served.set()
+    await asyncio.wait([task], timeout=0.02)
+    assert not task.done()
+    world.waits[3].served.set()
+    await task
+    assert world.waits[3].asked == [[PartitionId(4, n) for n in range(3)]]
+
+
+async def test_who_cannot_be_asked_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(serving_wait, "PAUSE_SECONDS", 0.001)
+    world = World()
+    for waits in world.waits.values():
+        waits.served.set()
+    world.script[2] = [BrokerUnreachable(), NotReady(), RequestTimedOut()]
+    await world.wait(5)
+    assert world.calls == 5
+
+
+async def test_the_deadline_says_who_is_missing() -> None:
+    world = World()
+    for broker in (1, 2):
+        world.waits[broker].served.set()
+    world.script[3] = [BrokerUnreachable("no connection")] * 9
+    with pytest.raises(RequestTimedOut, match="broker 3 does not serve all of its own yet: no connection"):
+        await world.wait(0.05)
+
+
+async def test_nobody_waits_for_the_fenced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(serving_wait, "PAUSE_SECONDS", 0.001)
+    world = World()
+    for broker in (1, 2):
+        world.waits[broker].served.set()
+    world.script[3] = [BrokerUnreachable()] * 10_000
+    task = asyncio.ensure_future(world.wait(5))
+    await asyncio.wait([task], timeout=0.02)
+    assert not task.done()
+    world.apply(FenceBroker(3, 1))
+    await task
+
+
+async def test_an_offline_leader_is_told_an_offline_follower_is_not() -> None:
+    world = World()
+    world.waits[1].served.set()
+    world.waits[2].offline = PartitionOffline("its disk is full")
+    world.waits[3].served.set()
+    with pytest.raises(PartitionOffline, match="its disk is full"):
+        await world.wait(5)
+    world.apply(FenceBroker(2, 1))
+    world.apply(UnfenceBroker(2, 1))
+    assert all(state.leader != 2 for state in world.machine.image.topics_by_id[4].partitions)
+    await world.wait(5)
+    assert len(world.waits[2].asked) == 2
+
+
+async def test_few_look_at_once_and_the_others_have_their_deadline_too() -> None:
+    world = World()
+    end = asyncio.get_running_loop().time()
+    waits = [asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5)) for _ in range(serving_wait.AT_ONCE)]
+    late = asyncio.ensure_future(world.sides[1].wait(99, 1, end + 0.02))
+    with pytest.raises(RequestTimedOut):
+        await late
+    assert len(world.waits[1].asked) == serving_wait.AT_ONCE
+    more = asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5))
+    world.waits[1].served.set()
+    await asyncio.gather(*waits, more)
+    assert len(world.waits[1].asked) == serving_wait.AT_ONCE + 1
+
+
+async def test_a_broker_alone_asks_itself() -> None:
+    world = World()
+    alone = ServingWait(1, world.waits[1], lambda: world.machine.image)
+    world.waits[1].served.set()
+    await alone.wait(4, 3, asyncio.get_running_loop().time() + 5)
+    assert world.calls == 0
+
+
+@pytest.mark.parametrize("fields", [[], [1, 1, 1], [2, 1, 1, 1], [1, 0, 1, 1], [1, 10**9, 1, 1], [1, 1, 0, 1],
+                                    [1, 1, 1, 0], [1, 1, 1, 10**9], [1, 1, 1, "1"], [1, 1, 2**62, 1], "x"])  # fmt: skip
+async def test_what_is_no_such_question_is_refused(fields: Any) -> None:
+    world = World()
+    with pytest.raises(FlyqError):
+        await world.sides[2].answer(1, cbor.encode(fields), memoryview(b""))
+    assert world.waits[2].asked == []

@@ -1,0 +1,58 @@
+"""Ids of groups and members as text."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq.cli.common.group_names import group_bytes, groups_asked, id_bytes, id_text, member_bytes, member_text
+from flyq.model.errors import UsageError
+
+
+@settings(deadline=None, max_examples=300)
+@given(st.binary(max_size=40) | st.text(max_size=20).map(lambda text: text.encode("utf-8", "replace")))
+def test_what_is_shown_can_be_typed_again(data: bytes) -> None:
+    shown = id_text(data)
+    assert id_bytes(shown) == data
+    assert shown.isprintable()
+
+
+@pytest.mark.parametrize(
+    ("data", "shown"),
+    [
+        (b"billing", "billing"),
+        ("größe 1".encode(), "größe 1"),
+        (b"a\nb", "a\\x0ab"),
+        (b"\xff\x00", "\\xff\\x00"),
+        (b"a\\x41", "a\\x5cx41"),
+        ("\u202egnp".encode(), "\\xe2\\x80\\xaegnp"),
+        (b"\x1b[31m", "\\x1b[31m"),
+    ],
+)
+def test_forms(data: bytes, shown: str) -> None:
+    assert id_text(data) == shown
+
+
+def test_groups_that_cannot_be() -> None:
+    assert group_bytes("x" * 255) == b"x" * 255
+    for text in ("", "x" * 256):
+        with pytest.raises(UsageError, match="1 to 255 bytes"):
+            group_bytes(text)
+
+
+def test_by_name_and_by_expression() -> None:
+    known = [b"shop-1", b"shop-2", b"\xff", b"other"]
+    assert groups_asked(["b", "a", "b"], known, regex=False) == [b"b", b"a"]
+    assert groups_asked(["shop-.*"], known, regex=True) == [b"shop-1", b"shop-2"]
+    assert groups_asked([r"\\xff"], known, regex=True) == [b"\xff"]
+    assert groups_asked(["shop"], known, regex=True) == []
+    with pytest.raises(UsageError, match="regular expression"):
+        groups_asked(["("], known, regex=True)
+
+
+def test_members() -> None:
+    assert member_bytes(member_text(b"\x00\xff")) == b"\x00\xff"
+    for text in ("", "xyz", "abc"):
+        with pytest.raises(UsageError, match="hexadecimal"):
+            member_bytes(text)

@@ -1,0 +1,65 @@
+"""Tables for people, JSON for programs."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from flyq.cli.common.output import Column, emit, note, number_list, shown
+
+COLUMNS = (
+    Column("NAME", "name"),
+    Column("COUNT", "count", lambda n: f"{n:,}", number=True),
+    Column("ON", "on", lambda on: "yes" if on else "no"),
+)
+
+
+def test_a_table(capsys: pytest.CaptureFixture[str]) -> None:
+    rows = [{"name": "a", "count": 1234, "on": True}, {"name": "[red]b[/red]", "count": None, "on": False}]
+    emit("table", {}, rows, COLUMNS)
+    assert [line.split() for line in capsys.readouterr().out.splitlines()] == [
+        ["NAME", "COUNT", "ON"],
+        ["a", "1,234", "yes"],
+        ["[red]b[/red]", "-", "no"],
+    ]
+
+
+def test_a_piped_table_is_never_folded(capsys: pytest.CaptureFixture[str]) -> None:
+    emit("table", {}, [{"name": "x" * 500, "count": 1, "on": True}], COLUMNS)
+    assert "x" * 500 in capsys.readouterr().out
+
+
+def test_json(capsys: pytest.CaptureFixture[str]) -> None:
+    emit("json", {"rows": [{"name": "ä"}]}, [], COLUMNS)
+    assert json.loads(capsys.readouterr().out) == {"rows": [{"name": "ä"}]}
+
+
+def test_what_comes_from_elsewhere_cannot_steer_the_terminal() -> None:
+    assert shown("a\x1b[31mb\nc", str) == "a?[31mb?c"
+    assert shown(None, str) == "-"
+
+
+def test_json_on_a_terminal_is_the_same_and_cannot_steer_it(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    document = {"rows": [{"name": "ä\x1b\x9b31m\x7f\u202e"}]}
+    emit("json", document, [], COLUMNS)
+    piped = capsys.readouterr().out
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    emit("json", document, [], COLUMNS)
+    shown = capsys.readouterr().out
+    assert json.loads(shown) == json.loads(piped) == document
+    assert "\x9b" in piped
+    assert all(character.isprintable() or character == "\n" for character in shown)
+
+
+def test_lists_of_numbers() -> None:
+    assert number_list([1, 2]) == "1,2"
+    assert number_list([]) == "-"
+
+
+def test_control_characters_in_notes_reach_no_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    """What a broker, or another user's input, brings into a message; lines stay lines."""
+    note("flyq: warning: \x1b]0;owned\x07\u202ename\n  next\tline")
+    assert capsys.readouterr().err == "flyq: warning: ?]0;owned??name\n  next\tline\n"

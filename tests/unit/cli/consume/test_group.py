@@ -1,0 +1,83 @@
+"""When `flyq consume -g -e` is at the end."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from flyq.cli.consume.group import GroupEnd, check_spec
+from flyq.cli.consume.offset_spec import From, OffsetSpec
+from flyq.model.errors import UsageError
+from flyq.model.ids import TopicPartition
+
+A, B, C = (TopicPartition("t", n) for n in range(3))
+
+
+class PlayedConsumer:
+    """Positions of what is assigned, offsets that others have committed."""
+
+    def __init__(self) -> None:
+        self.mine: dict[TopicPartition, int] = {}
+        self.others: dict[TopicPartition, int] = {}
+        self.gone: set[TopicPartition] = set()
+        self.asked: list[tuple[TopicPartition, ...]] = []
+
+    @property
+    def assignment(self) -> frozenset[TopicPartition]:
+        return frozenset(self.mine)
+
+    async def position(self, tp: TopicPartition) -> int:
+        if tp in self.gone:
+            raise UsageError(f"{tp} is not assigned to this consumer")
+        return self.mine[tp]
+
+    async def committed(self, *tps: TopicPartition) -> dict[TopicPartition, Any]:
+        self.asked.append(tps)
+        return {tp: SimpleNamespace(offset=self.others[tp]) if tp in self.others else None for tp in tps}
+
+
+def end_of(consumer: PlayedConsumer) -> GroupEnd:
+    return GroupEnd(cast(Any, consumer), {A: 0, B: 0, C: 7}, {A: 10, B: 5, C: 7})
+
+
+async def test_what_others_read_counts_by_what_they_have_committed() -> None:
+    consumer = PlayedConsumer()
+    end = end_of(consumer)
+    assert not await end.is_reached()  # nothing is assigned yet
+    consumer.mine = {A: 9}
+    consumer.others = {B: 4}
+    assert not await end.is_reached()
+    consumer.mine[A] = 10
+    assert not await end.is_reached()
+    consumer.others[B] = 5
+    assert await end.is_reached()
+    assert consumer.asked[-1] == (B,)  # an empty partition is never waited for
+
+
+async def test_a_partition_that_was_there_once_stays_so() -> None:
+    consumer = PlayedConsumer()
+    consumer.mine = {A: 10, B: 0}
+    end = end_of(consumer)
+    assert not await end.is_reached()
+    consumer.mine = {B: 5}
+    assert await end.is_reached()
+
+
+async def test_a_partition_that_goes_to_another_member_meanwhile() -> None:
+    consumer = PlayedConsumer()
+    consumer.mine, consumer.gone = {A: 10, B: 5}, {B}
+    end = end_of(consumer)
+    assert not await end.is_reached()
+    consumer.gone.clear()
+    assert await end.is_reached()
+
+
+@pytest.mark.parametrize("kind", list(From))
+def test_where_a_group_may_begin(kind: From) -> None:
+    if kind in (From.STORED, From.START, From.END):
+        check_spec(OffsetSpec(kind))
+    else:
+        with pytest.raises(UsageError, match="reset-offsets"):
+            check_spec(OffsetSpec(kind, 5))

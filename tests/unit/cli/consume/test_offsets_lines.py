@@ -1,0 +1,71 @@
+"""Records of `__consumer_offsets` as lines."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from flyq.cli.common.record_format import formatter
+from flyq.cli.consume.offsets_lines import OffsetsLines
+from flyq.client.records import ConsumerRecord
+from flyq.groups.offset_records import encode_key, encode_value
+from flyq.metadata.image.group_image import OffsetEntry
+
+ENTRY = OffsetEntry(42, 3, b"\xff", 1_000, b"\x01\x02", 9, 77, 5)
+
+
+def record(key: bytes | None, value: bytes | None, topic: str = "__consumer_offsets") -> ConsumerRecord:
+    return ConsumerRecord(topic, 2, 5, 1_000, key, value, (), 1)
+
+
+def lines(form: str) -> OffsetsLines:
+    return OffsetsLines(form, formatter(form))
+
+
+class PlayedClient:
+    """Knows one topic, and counts how often it is asked."""
+
+    def __init__(self) -> None:
+        self.asked = 0
+        self.admin = self
+
+    async def list_topics(self) -> list[Any]:
+        self.asked += 1
+        return [SimpleNamespace(topic_id=4, name="orders")]
+
+
+async def test_a_commit_and_what_takes_it_away() -> None:
+    found, client = lines("value"), PlayedClient()
+    records = [record(encode_key(b"g\x00", 4, 1), encode_value(ENTRY)), record(encode_key(b"g", 8, 1), None)]
+    for _ in range(3):
+        await found.learn(cast(Any, client), records)
+    assert client.asked == 1  # a topic that is gone is not asked for again
+    shown = json.loads(found.write(records[0]))
+    assert shown == {
+        "group": "g\\x00", "topic": "orders", "topic_id": 4, "partition": 1, "offset": 42, "leader_epoch": 3,
+        "metadata": "\\xff", "time_ms": 1000, "member": "0102", "seq": 9,
+    }  # fmt: skip
+    gone = json.loads(found.write(records[1]))
+    assert gone == {"group": "g", "topic": None, "topic_id": 8, "partition": 1, "offset": None}
+
+
+def test_with_json_the_record_has_it_beside_its_bytes() -> None:
+    shown = json.loads(lines("json").write(record(encode_key(b"g", 4, 1), encode_value(ENTRY))))
+    assert shown["committed"]["offset"] == 42
+    assert set(shown) == {"topic", "partition", "offset", "timestamp", "key", "value", "headers", "committed"}
+
+
+def test_formats_with_tokens_have_the_bytes() -> None:
+    key = encode_key(b"g", 4, 1)
+    assert lines("%k").write(record(key, None)) == key
+
+
+@pytest.mark.parametrize("form", ["value", "json"])
+def test_records_of_a_newer_format_and_of_other_topics_stay_as_they_are(form: str) -> None:
+    newer = lines(form).write(record(b"\xff\xff", b"new"))
+    assert (newer == b"new\n") if form == "value" else (json.loads(newer)["committed"] is None)
+    other = record(encode_key(b"g", 4, 1), b"v", "orders")
+    assert lines(form).write(other) == formatter(form)(other)

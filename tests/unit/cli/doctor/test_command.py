@@ -1,0 +1,328 @@
+"""What doctor finds in facts, and what it packs: pure."""
+
+from __future__ import annotations
+
+import io
+import json
+import zipfile
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from flyq.cli.doctor import brokers as doctor_brokers
+from flyq.cli.doctor import bundle
+from flyq.cli.doctor import cluster as doctor_cluster
+from flyq.cli.doctor.command import findings
+from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity, some
+from flyq.cli.exporter.snapshot import Position
+from flyq.model import reasons as codes
+from flyq.model.reasons import CODES
+from flyq.protocol.messages import broker as b
+from flyq.protocol.messages import cluster as c
+from flyq.protocol.messages import core as m
+from flyq.protocol.messages.compaction import CompactionInfo
+from flyq.protocol.messages.index import IndexGap, IndexInfo
+from flyq.protocol.messages.offset import GroupListing
+
+NOW = 1_800_000_000_000
+DAY = 86_400_000
+GIB = 1024**3
+
+
+def about(**changes: Any) -> b.DescribeBrokerResponse:
+    fields: dict[str, Any] = {
+        "broker_id": 1, "cluster_id": "c", "version": "0.1.0", "wall_ms": NOW, "filesystem": "ext4",
+        "disk_free": 50 * GIB, "disk_total": 100 * GIB, "open_files": 50, "open_files_limit": 1000,
+    }  # fmt: skip
+    return b.DescribeBrokerResponse(**{**fields, **changes})
+
+
+def told(broker: b.DescribeBrokerResponse | None = None, **changes: Any) -> Facts:
+    return Facts(now_ms=NOW, brokers={1: BrokerFacts(broker or about(), **changes)})
+
+
+def cluster(*brokers: c.BrokerDescription, **changes: Any) -> c.DescribeClusterResponse:
+    return c.DescribeClusterResponse("c", 5, changes.pop("controller", 1), list(brokers), **changes)
+
+
+def at(number: int, **changes: Any) -> c.BrokerDescription:
+    return c.BrokerDescription(number, "h", 7170 + number, **changes)
+
+
+def answered(broker: int, address: str = "h:7171", cluster_id: str = "c", **changes: Any) -> Probe:
+    return Probe(address, broker_id=broker, cluster_id=cluster_id, version=changes.pop("version", "0.1.0"), **changes)
+
+
+def wrong(found: Iterable[Finding]) -> list[tuple[str, str]]:
+    return [(finding.severity, finding.code) for finding in found if finding.severity != OK]
+
+
+# -- addresses --------------------------------------------------------------------------------------------
+
+
+def test_nobody_answers() -> None:
+    facts = Facts(now_ms=NOW, bootstrap=[Probe("h:1", error="h:1: connection refused", error_name="BrokerUnreachable")])
+    assert wrong(findings(facts)) == [(ERROR, codes.BOOTSTRAP_UNREACHABLE)]
+
+
+def test_one_of_two_answers() -> None:
+    gone = Probe("h:1", error="refused", error_name="BrokerUnreachable")
+    other = Probe("h:2", error="h:2 is no FlyQ client port", error_name="NotUpgraded")
+    facts = Facts(now_ms=NOW, bootstrap=[answered(1), gone, other])
+    assert wrong(findings(facts)) == [(ERROR, codes.NOT_FLYQ), (WARNING, codes.BOOTSTRAP_UNREACHABLE)]
+
+
+def test_advertised_addresses() -> None:
+    found = [
+        answered(1, expected=1),
+        Probe("h:9", expected=2, error="h:9: connection refused"),
+        answered(1, "h:8", expected=3),
+    ]
+    first, second, third = doctor_brokers.advertised(Facts(advertised=found))
+    assert first.severity == OK
+    assert (second.severity, second.code) == (third.severity, third.code) == (ERROR, codes.ADVERTISED_UNREACHABLE)
+    assert "listen.advertise" in second.advice
+    assert "broker 1 answers there" in third.seen
+
+
+def test_two_clusters() -> None:
+    facts = Facts(bootstrap=[answered(1), answered(1, "i:7171", "other")])
+    [finding] = doctor_brokers.cluster_ids(facts)
+    assert (finding.severity, finding.seen == "c: h:7171; other: i:7171") == (ERROR, True)
+    [finding] = doctor_brokers.cluster_ids(Facts(bootstrap=[answered(1)]))
+    assert finding.severity == OK
+
+
+def test_versions_and_levels() -> None:
+    facts = Facts(
+        bootstrap=[answered(1), answered(2, version="0.2.0")], cluster=cluster(at(1, level=2), at(2, level=3))
+    )
+    assert wrong(doctor_brokers.versions(facts)) == [(WARNING, codes.VERSIONS), (INFO, codes.FEATURE_LEVEL)]
+    [_, level] = doctor_brokers.versions(facts)
+    assert "not 1" in level.seen
+    same = Facts(bootstrap=[answered(1, version="9")], cluster=cluster(at(1)))
+    assert wrong(doctor_brokers.versions(same)) == [(INFO, codes.VERSIONS)]
+
+
+# -- brokers ----------------------------------------------------------------------------------------------
+
+
+def test_a_broker_that_is_well() -> None:
+    [finding] = doctor_brokers.brokers(told())
+    assert (finding.severity, finding.what) == (OK, "broker 1")
+    assert "ext4 50.0 GiB free" in finding.seen
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"disk_free": 14 * GIB}, (WARNING, codes.DISK_FULL)),
+        (
+            {"reasons": [b.ReasonInfo("disk-full", "the disk is nearly full")], "disk_free": GIB},
+            (ERROR, codes.DISK_FULL),
+        ),
+        ({"filesystem": "tmpfs"}, (WARNING, codes.FILESYSTEM)),
+        ({"filesystem": "nfs4"}, (WARNING, codes.FILESYSTEM)),
+        ({"fsync": b.LatencyInfo(100, 1000, 1000, 500_000)}, (WARNING, codes.SLOW_FSYNC)),
+        ({"loop_lag": b.LatencyInfo(100, 1000, 1000, 100_000)}, (WARNING, codes.LOOP_LAG)),
+        ({"open_files": 900}, (WARNING, codes.OPEN_FILES)),
+        ({"exposed": True}, (WARNING, codes.PLAIN_TEXT)),
+        ({"certificates": [b.CertificateInfo("peer", "CN=1", NOW + 29 * DAY)]}, (WARNING, codes.CERTIFICATE)),
+        ({"certificates": [b.CertificateInfo("peer", "CN=1", NOW - 1)]}, (ERROR, codes.CERTIFICATE)),
+    ],
+)
+def test_what_is_wrong_with_a_broker(changes: dict[str, Any], expected: tuple[str, str]) -> None:
+    found = list(doctor_brokers.brokers(told(about(**changes))))
+    assert wrong(found) == [expected]
+    assert len(found) == 1, "nothing is fine about it"
+    assert found[0].advice
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"open_files": 900, "open_files_limit": -1},
+        {"disk_free": -1, "disk_total": -1, "filesystem": "", "open_files": -1},
+        {"certificates": [b.CertificateInfo("peer", "CN=1", NOW + 31 * DAY)]},
+        {"fsync": b.LatencyInfo(100, 1000, 1000, 250_000)},
+        {"fsync": b.LatencyInfo(99, 1000, 1000, 500_000), "loop_lag": b.LatencyInfo(99, 1000, 1000, 500_000)},
+    ],
+)
+def test_what_is_not_known_or_good_enough(changes: dict[str, Any]) -> None:
+    assert wrong(doctor_brokers.brokers(told(about(**changes)))) == []
+
+
+def test_clocks() -> None:
+    def clock(ahead: float, unsure: float = 0) -> list[tuple[str, str]]:
+        return wrong(doctor_brokers.brokers(told(ahead_ms=ahead, unsure_ms=unsure)))
+
+    assert clock(900) == clock(-1500, 600) == []
+    assert clock(1500) == clock(-1500, 100) == [(WARNING, codes.CLOCK)]
+    assert clock(-31_000) == [(ERROR, codes.CLOCK)]
+
+
+def test_brokers_that_do_not_tell() -> None:
+    facts = Facts(
+        brokers={
+            1: BrokerFacts(error="refused", error_name="BrokerUnreachable"),
+            2: BrokerFacts(error="api 34 is not known", error_name="UnknownApi"),
+        },
+        cluster=cluster(at(1, fenced=True), at(2)),
+    )
+    assert wrong(doctor_brokers.brokers(facts)) == [
+        (ERROR, codes.BROKER_FENCED), (ERROR, codes.BROKER_UNREACHABLE), (INFO, codes.NOT_TOLD),
+    ]  # fmt: skip
+
+
+# -- the cluster ------------------------------------------------------------------------------------------
+
+
+def node(number: int, role: str = "follower", voters: int = 3, **changes: Any) -> c.DescribeRaftResponse:
+    fields = {"commit": 100, "applied": 100, **changes}
+    listed = [c.VoterInfo(n) for n in range(1, voters + 1)]
+    return c.DescribeRaftResponse(number, role, 7, 1, voters=listed, has_lease=role == "leader", **fields)
+
+
+def test_consensus() -> None:
+    def raft(*nodes: c.DescribeRaftResponse, controller: int | None = 1) -> list[tuple[str, str]]:
+        facts = Facts(cluster=cluster(at(1), controller=controller), raft={one.node_id: one for one in nodes})
+        return wrong(doctor_cluster.raft(facts))
+
+    assert raft(node(1, "leader"), node(2), node(3)) == []
+    assert raft(node(1, "leader"), node(2)) == [(WARNING, codes.VOTER_MISSING)]
+    assert raft(node(1), controller=None) == [(ERROR, codes.NO_CONTROLLER), (ERROR, codes.QUORUM)]
+    behind = node(3, applied=100, commit=50_000)
+    assert raft(node(1, "leader", applied=50_000), node(2, applied=49_000), behind) == [(WARNING, codes.RAFT_BEHIND)]
+    assert raft(node(1, "leader"), node(2, writer_stalled=True), node(3)) == [(ERROR, codes.WRITER_STALLED)]
+    assert list(doctor_cluster.raft(Facts())) == []
+
+
+def partition(number: int, *problems: str) -> c.PartitionDescription:
+    told = [c.Problem(kind, f"why {kind}") for kind in problems]
+    return c.PartitionDescription("t", 1, number, None, 1, 1, [1], [1], problems=told)
+
+
+def test_partitions_by_kind() -> None:
+    states = [partition(0, "leaderless"), *[partition(n, "under-replicated") for n in range(1, 9)], partition(9, "new")]
+    leaderless, replicas, new = doctor_cluster.partitions(Facts(partitions=states))
+    assert (leaderless.severity, leaderless.code, leaderless.what) == (ERROR, codes.LEADERLESS, "1 partition")
+    assert (replicas.severity, replicas.what) == (WARNING, "8 partitions")
+    assert replicas.seen == "t-1, t-2, t-3, t-4, t-5 and 3 more: why under-replicated"
+    assert new.code in CODES
+    [fine] = doctor_cluster.partitions(Facts(cluster=cluster(at(1))))
+    assert fine.severity == OK
+    # without a controller metadata is old: nothing is said to be fine
+    assert list(doctor_cluster.partitions(Facts(cluster=cluster(at(1), controller=None)))) == []
+
+
+def test_coordinators() -> None:
+    facts = Facts(
+        cluster=cluster(at(1), at(2, fenced=True)),
+        groups=[GroupListing(b"a", coordinator=1), GroupListing(b"b\xff", coordinator=2), GroupListing(b"c")],
+    )
+    [finding] = doctor_cluster.groups(facts)
+    assert (finding.code, finding.seen) == (codes.COORDINATOR, "b\\xff, c: no coordinator")
+
+
+def topic(name: str, replicas: int, **configs: str) -> m.TopicDescription:
+    values = {key.replace("_", "."): m.ConfigValue(value, "topic") for key, value in configs.items()}
+    listed = list(range(1, replicas + 1))
+    return m.TopicDescription(name=name, configs=values, partitions=[m.PartitionInfo(0, 1, 1, listed, listed)])
+
+
+def test_risky_configurations() -> None:
+    topics = [
+        topic("fine", 3, min_insync_replicas="2", flush_policy="group"),
+        topic("one", 1, min_insync_replicas="1"),
+        topic("alone", 3, min_insync_replicas="1"),
+        topic("loose", 2, flush_policy="os", min_insync_replicas="1"),
+        topic("os", 3, flush_policy="os", min_insync_replicas="2"),
+    ]
+    facts = Facts(cluster=cluster(at(1), at(2), at(3)), topics=topics)
+    found = list(doctor_cluster.configurations(facts))
+    assert [(finding.severity, finding.what) for finding in found] == [
+        (WARNING, "topic one"), (WARNING, "topic alone"), (WARNING, "topic loose"), (INFO, "topic os"),
+    ]  # fmt: skip
+    # one broker has one copy of everything: that is known
+    assert wrong(doctor_cluster.configurations(Facts(cluster=cluster(at(1)), topics=[topics[1]]))) == []
+
+
+def test_groups_that_are_far_behind() -> None:
+    behind = [
+        Position(b"slow", "t", 0, 5, 1_000, 301.0), Position(b"slow", "t", 1, 5, 2_000, 7_200.0),
+        Position(b"fine", "t", 0, 5, 9_000, 300.0), Position(b"unknown", "t", 0, 5, 9_000, None),
+    ]  # fmt: skip
+    [finding] = doctor_cluster.group_lag(Facts(behind=behind))
+    assert (finding.severity, finding.code, finding.what) == (WARNING, codes.CONSUMER_LAG, "1 group")
+    assert finding.seen == "behind by slow 2 h 0 m in t-1 (2,000 records)" and finding.advice
+    assert list(doctor_cluster.group_lag(Facts(behind=behind[2:]))) == []
+
+
+def test_indexes_that_are_not_complete() -> None:
+    def index(kind: str, seconds: int, rebuilding: int) -> IndexInfo:
+        gaps = [IndexGap(0, 5, 100, f"{kind} is damaged")]
+        return IndexInfo(topic="t", kind=kind, stale_ms=seconds * 1000, rebuilding=rebuilding, gap_count=1, gaps=gaps)
+
+    facts = Facts(indexes=[(1, index("key", 601, 1)), (2, index("json:a", 600, 1)), (2, index("json:b", 3, 0))])
+    lasting, building = doctor_cluster.indexes(facts)
+    assert (lasting.severity, lasting.code, building.severity) == (WARNING, codes.INDEX_STALE, INFO)
+    assert lasting.seen == "not complete for 10 minutes: key of t-0 on broker 1 (key is damaged)"
+    assert building.seen == "being built: json:a of t-0 on broker 2 (json:a is damaged)"
+
+
+def test_compaction_that_failed() -> None:
+    infos = [(1, CompactionInfo(topic="t", failure="no room")), (2, CompactionInfo(topic="t"))]
+    [finding] = doctor_cluster.compaction(Facts(compaction=infos))
+    assert (finding.what, finding.code) == ("t-0 on broker 1", codes.COMPACTION)
+
+
+def test_what_could_not_be_asked() -> None:
+    silent = {"raft of broker 1": "refused", "metrics of broker 11": "404"}
+    facts = Facts(not_told={"topics": "timed out", **silent}, brokers={1: BrokerFacts(error="refused")})
+    metrics, topics = doctor_cluster.not_told(facts)
+    assert (topics.severity, topics.what, metrics.what) == (WARNING, "topics", "metrics of broker 11")
+
+
+def test_the_worst_first() -> None:
+    found = [Finding(severity, codes.CLOCK, severity, "") for severity in (OK, INFO, ERROR, WARNING, ERROR)]
+    assert [finding.what for finding in by_severity(found)] == [ERROR, ERROR, WARNING, INFO, OK]
+    assert [finding.wrong for finding in found] == [False, False, True, True, True]
+    assert found[2].row()["runbook"] == "docs/runbook.md#clock"
+    assert some(["a"]) == "a"
+
+
+# -- bundle -----------------------------------------------------------------------------------------------
+
+
+def unpacked(data: bytes) -> dict[str, bytes]:
+    with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        assert archive.testzip() is None
+        return {name: archive.read(name) for name in archive.namelist()}
+
+
+def test_what_a_bundle_holds() -> None:
+    facts = told()
+    facts.groups = [GroupListing(b"g\xff", coordinator=1)]
+    facts.metrics = {1: "flyq_build_info 1\n"}
+    found = unpacked(bundle.pack(bundle.files(facts, findings(facts))))
+    assert {"README.txt", "findings.json", "brokers.json", "raft.json", "configs.json", "metrics/broker-1.txt"} <= set(
+        found
+    )
+    for name, data in found.items():
+        if name.endswith(".json"):
+            json.loads(data)
+    assert json.loads(found["brokers.json"])["1"]["about"]["filesystem"] == "ext4"
+    assert json.loads(found["groups.json"])[0]["group"] == "g\\xff"
+    assert json.loads(found["versions.json"])["brokers"]["1"]["version"] == "0.1.0"
+
+
+def test_a_bundle_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bundle, "MOST_OF_A_FILE", 1000)
+    monkeypatch.setattr(bundle, "MOST_IN_ALL", 2500)
+    found = unpacked(bundle.pack({"a": "x" * 5000, "b": "y" * 900, "c": "z" * 900, "d": "ok"}))
+    assert len(found["a"]) <= 1000
+    assert found["a"].endswith(b"than the bundle takes\n")
+    assert found["LEFT_OUT.txt"] == b"c\n"
+    assert found["d"] == b"ok"

@@ -1,0 +1,176 @@
+"""`flyq log` on segment files that a log has written."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flyq.cli.root import run
+from flyq.host.clock import ManualClock
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.topic_config import TopicConfig
+from flyq.records.builder import build_batch
+from flyq.records.compression import codec_number
+from flyq.records.header import iter_headers
+from flyq.records.message import Message
+from flyq.storage.files.identity import PartitionIdentity
+from flyq.storage.log.log import Log
+
+FS = OsFileSystem()
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A partition of three segments: ten batches of ten records, every second one compressed."""
+    config = TopicConfig(segment_bytes=4096)
+    path = tmp_path / "orders-0"
+    log = Log.create(FS, str(path), PartitionIdentity("c", 7, "orders", 0), config, ManualClock())
+    log.begin_epoch(1)
+    for number in range(10):
+        messages = [Message(b"v%d-%d" % (number, i) * 20, b"k\xff", [("h", b"1")], 1000 + number) for i in range(10)]
+        data = build_batch(messages, now_ms=0, codec=codec_number("zstd") if number % 2 else 0)
+        if not log.ready_to_append(len(data), 0):
+            log.prepare_append(len(data), 0)
+        log.append(data, list(iter_headers(data)), 1, 0)
+    log.close(clean=True)
+    return path
+
+
+def flyq(capfdbinary: pytest.CaptureFixture[bytes], *arguments: object) -> tuple[int, str, str]:
+    code = run([*map(str, arguments)])
+    out, err = capfdbinary.readouterr()
+    return code, out.decode(), err.decode()
+
+
+def first_segment(folder: Path) -> Path:
+    return min(folder.glob("*.log"))
+
+
+def test_dump_lists_batches(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    code, out, err = flyq(capfdbinary, "log", "dump", folder)
+    assert (code, err) == (0, "")
+    lines = out.splitlines()
+    assert len(lines) == 11
+    assert lines[1].split()[:4] == ["0-9", "10", lines[1].split()[2], "none"]
+    assert lines[10].split()[0] == "90-99"
+
+
+def test_dump_as_json_with_records(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    _, out, _ = flyq(
+        capfdbinary, "log", "dump", folder, "--print-data", "--format", "json", "--from-offset", 35, "-n", 2
+    )
+    rows: list[dict[str, Any]] = [json.loads(line) for line in out.splitlines()]
+    assert [row["base_offset"] for row in rows] == [30, 40]
+    assert [row["codec"] for row in rows] == ["zstd", "none"]
+    assert rows[0]["data"][4] == {
+        "offset": 34,
+        "timestamp": 1003,
+        "key": {"base64": "a/8="},
+        "value": "v3-4" * 20,
+        "headers": [["h", "1"]],
+    }
+
+
+def test_dump_with_records_for_people(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    _, out, _ = flyq(capfdbinary, "log", "dump", first_segment(folder), "--print-data", "-n", 1)
+    lines = out.splitlines()
+    assert len(lines) == 12
+    assert json.loads(lines[2])["offset"] == 0
+
+
+@pytest.mark.parametrize("form", ["table", "json"])
+def test_dumped_records_cannot_act_on_a_terminal(
+    tmp_path: Path, form: str, capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    evil = "\x1b[2J\x9b31m"
+    data = build_batch([Message(evil.encode())], now_ms=0)
+    log = Log.create(FS, str(tmp_path / "t-0"), PartitionIdentity("c", 7, "t", 0), TopicConfig(), ManualClock())
+    log.begin_epoch(1)
+    log.append(data, list(iter_headers(data)), 1, 0)
+    log.close(clean=True)
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    _, out, _ = flyq(capfdbinary, "log", "dump", tmp_path / "t-0", "--print-data", "--format", form)
+    assert "\\u001b[2J\\u009b31m" in out
+    assert out.replace("\n", "").isprintable()
+
+
+def test_verify_finds_nothing_in_a_good_log(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    assert flyq(capfdbinary, "log", "verify", folder, "--deep") == (0, "", "no problems found\n")
+    _, out, _ = flyq(capfdbinary, "log", "verify", folder, "--format", "json")
+    assert json.loads(out) == {"path": str(folder), "healthy": True, "problems": []}
+
+
+def test_verify_finds_damage(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    segment = first_segment(folder)
+    data = bytearray(segment.read_bytes())
+    data[100] ^= 1
+    segment.write_bytes(data)
+    code, out, _ = flyq(capfdbinary, "log", "verify", folder, "--format", "json")
+    document = json.loads(out)
+    assert (code, document["healthy"]) == (10, False)
+    assert document["problems"][0]["kind"] == "damage"
+    assert document["problems"][0]["path"] == str(segment)
+    code, out, err = flyq(capfdbinary, "log", "dump", folder)
+    assert code == 1
+    assert f"{segment}: at byte 0, offset 0" in err
+
+
+def test_a_torn_tail_is_told_and_is_no_damage(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    last = max(folder.glob("*.log"))
+    last.write_bytes(last.read_bytes() + b"\x00" * 30)
+    code, out, _ = flyq(capfdbinary, "log", "verify", folder, "--format", "json")
+    assert (code, [p["kind"] for p in json.loads(out)["problems"]]) == (0, ["tail"])
+
+
+def test_stat(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    _, out, _ = flyq(capfdbinary, "log", "stat", folder, "--format", "json")
+    [document] = json.loads(out)["folders"]
+    assert document["identity"] == {"cluster_id": "c", "topic_id": 7, "topic": "orders", "partition": 0}
+    assert document["epochs"] == [[1, 0]]
+    assert sum(segment["records"] for segment in document["segments"]) == 100
+    assert sum(segment["codecs"].get("zstd", 0) for segment in document["segments"]) == 5
+    assert len(document["segments"]) > 1
+    code, out, _ = flyq(capfdbinary, "log", "stat", folder)
+    assert code == 0
+    assert len(out.splitlines()) == 1 + len(document["segments"])
+
+
+def test_reindex_repairs_an_index(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    index = min(folder.glob("*.index"))
+    index.write_bytes(b"garbage")
+    assert flyq(capfdbinary, "log", "verify", folder)[0] == 10
+    assert flyq(capfdbinary, "log", "reindex", folder, "--dry-run")[0] == 0
+    assert index.read_bytes() == b"garbage"
+    code, out, _ = flyq(capfdbinary, "log", "reindex", folder, "--index-strategy", "per-batch", "--format", "json")
+    assert code == 0
+    assert json.loads(out)["reindexed"][0]["entries"] > 1
+    assert flyq(capfdbinary, "log", "verify", folder)[0] == 0
+
+
+def test_reindex_keeps_away_from_a_running_broker(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    (folder.parent / "flyq.meta").write_text("x")
+    lock = FS.lock_folder(str(folder.parent))
+    for path in (folder, first_segment(folder), folder.parent):
+        code, _, err = flyq(capfdbinary, "log", "reindex", path)
+        assert code == 1
+        assert "in use by another broker" in err
+    lock.release()
+    assert flyq(capfdbinary, "log", "reindex", folder.parent)[0] == 0
+
+
+@pytest.mark.parametrize("command", ["dump", "verify", "stat", "reindex"])
+def test_paths_without_a_log(command: str, tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    for path in (tmp_path, tmp_path / "missing"):
+        code, out, err = flyq(capfdbinary, "log", command, path)
+        assert (code, out, len(err.splitlines())) == (4, "", 1)
+    (tmp_path / "flyq.meta").write_text("x")
+    assert "holds no partitions" in flyq(capfdbinary, "log", command, tmp_path)[2]
+
+
+def test_reindex_refuses_unknown_strategies(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    code, _, err = flyq(capfdbinary, "log", "reindex", folder, "--index-strategy", "per-bach")
+    assert code == 2
+    assert "did you mean 'per-batch'" in err

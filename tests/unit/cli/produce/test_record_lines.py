@@ -1,0 +1,119 @@
+"""Lines in, records out."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq.cli.produce.record_lines import LineSplitter, line_parser, parse_header, parse_json
+from flyq.model.errors import UsageError
+from flyq.records.message import Message
+
+
+def split(pieces: list[bytes], limit: int = 1000) -> list[bytes]:
+    splitter = LineSplitter(limit)
+    lines = [line for piece in pieces for line in splitter.feed(piece)]
+    lines += splitter.finish()
+    assert splitter.count == len(lines)
+    return lines
+
+
+def plain(form: str = "value", **options: object) -> object:
+    return line_parser(form, **({"key": None, "delimiter": None, "empty_is_null": False} | options))  # type: ignore[arg-type]
+
+
+@given(st.lists(st.binary(max_size=8) | st.sampled_from([b"\n", b"a\nb", b"\r\n"]), max_size=12))
+@settings(deadline=None)
+def test_lines_do_not_depend_on_how_the_bytes_come(pieces: list[bytes]) -> None:
+    whole = b"".join(pieces)
+    expected = whole.split(b"\n")
+    if expected[-1] == b"":
+        expected.pop()
+    assert split(pieces) == expected
+
+
+def test_bytes_are_kept_as_they_are() -> None:
+    assert split([b"a\r\n\xff\x00\n\n last"]) == [b"a\r", b"\xff\x00", b"", b" last"]
+
+
+def test_a_line_that_no_record_can_hold_is_refused_before_it_is_gathered() -> None:
+    splitter = LineSplitter(10)
+    list(splitter.feed(b"one\n12345678"))
+    with pytest.raises(UsageError, match="line 2 has more than 10 bytes"):
+        list(splitter.feed(b"9012"))
+
+
+def test_key_delimiters_nulls_and_fixed_keys() -> None:
+    assert plain()(b"v") == Message(b"v")  # type: ignore[operator]
+    assert plain(key=b"k")(b"v") == Message(b"v", b"k")  # type: ignore[operator]
+    assert plain(delimiter=b":")(b"k:v:w") == Message(b"v:w", b"k")  # type: ignore[operator]
+    assert plain(delimiter=b":")(b":") == Message(b"", b"")  # type: ignore[operator]
+    assert plain(delimiter=b":", empty_is_null=True)(b":") == Message(None, None)  # type: ignore[operator]
+    assert plain(empty_is_null=True)(b"") == Message(None)  # type: ignore[operator]
+    with pytest.raises(UsageError, match="has no key delimiter b':'"):
+        plain(delimiter=b":")(b"none")  # type: ignore[operator]
+
+
+def test_token_lines() -> None:
+    parse = line_parser("%d %k=%v\\n", key=None, delimiter=None, empty_is_null=False)
+    assert parse(b"17 a=b=c d") == Message(b"b=c d", b"a", None, 17)
+    with pytest.raises(UsageError, match="does not fit the format"):
+        parse(b"17 nothing")
+    with pytest.raises(UsageError, match="timestamp b'x'"):
+        parse(b"x a=b")
+    quoted = line_parser("<%v>", key=b"k", delimiter=None, empty_is_null=True)
+    assert quoted(b"<a>") == Message(b"a", b"k")
+    assert quoted(b"<>") == Message(None, b"k")
+    for wrong in (b"a>", b"<a", b"<a>b", b""):
+        with pytest.raises(UsageError, match="does not fit"):
+            quoted(wrong)
+    headers = line_parser("%h|%v", key=None, delimiter=None, empty_is_null=False)
+    assert headers(b"a=1,b,a=2|x") == Message(b"x", None, [("a", b"1"), ("b", None), ("a", b"2")])
+
+
+@pytest.mark.parametrize("form", ["%k", "%v%k", "%v %v", "%v %o", "%t %v", "%q"])
+def test_token_formats_that_cannot_be_read(form: str) -> None:
+    with pytest.raises(UsageError, match="-f"):
+        plain(form)
+
+
+@pytest.mark.parametrize(
+    ("line", "told"),
+    [
+        (b"", "is not a record in JSON"),
+        (b"{", "is not a record in JSON"),
+        (b"[]", "is not a record in JSON"),
+        (b'{"value": 5}', 'value must be text, null or {"base64"'),
+        (b'{"value": {"base64": "!"}}', "value is not valid base64"),
+        (b'{"value": {"base64": 5}}', "value must be text"),
+        (b'{"key": []}', "key must be text"),
+        (b'{"headers": [["a"]]}', "is not a record in JSON"),
+        (b'{"headers": [["a", 5]]}', "a header must be text"),
+        (b'{"timestamp": "now"}', "is not a record in JSON"),
+        (b"\xff", "is not a record in JSON"),
+        (b"[" * 5000, "is not a record in JSON"),
+    ],
+)
+def test_json_lines_that_are_no_records(line: bytes, told: str) -> None:
+    with pytest.raises(UsageError) as caught:
+        parse_json(line)
+    assert told in caught.value.message
+
+
+@given(st.binary(max_size=60) | st.text(max_size=40).map(lambda t: t.encode("utf-8", "ignore")))
+@settings(deadline=None)
+def test_any_line_is_a_message_or_a_usage_error(line: bytes) -> None:
+    for form in ("json", "value", "%k:%v", "%h %v", "%d,%v"):
+        try:
+            assert type(plain(form)(line)) is Message  # type: ignore[operator]
+        except UsageError as error:
+            assert error.message
+
+
+def test_headers_of_options() -> None:
+    assert parse_header("a=b=c") == ("a", b"b=c")
+    assert parse_header("a=") == ("a", b"")
+    assert parse_header("a") == ("a", None)
+    with pytest.raises(UsageError, match="name=value"):
+        parse_header("=b")

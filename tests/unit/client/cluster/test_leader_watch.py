@@ -1,0 +1,142 @@
+"""Who is told of new leaders, and when metadata is asked for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from random import Random
+from typing import Any
+
+import pytest
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.leader_watch import Behind, LeaderWatch, is_leadership
+from flyq.client.cluster.metadata import MetadataCache
+from flyq.model import errors as e
+from flyq.model.ids import TopicPartition
+from flyq.protocol.messages.core import BrokerInfo, MetadataResponse, PartitionInfo, TopicInfo
+
+TP = TopicPartition("t", 0)
+
+
+class Cluster:
+    """Answers of a script; the last one stays."""
+
+    def __init__(self, *leaders: tuple[int | None, int] | None) -> None:
+        self.cache = MetadataCache()
+        self.backoff = Backoff(0.001, 0.01, Random(1))
+        self.answers = list(leaders)
+        self.asked: list[tuple[set[str], set[int]]] = []
+        self.watch = LeaderWatch(self, 0.1)
+        self.told = asyncio.Event()
+        self.tasks: list[asyncio.Task[Any]] = []
+        self.apply((1, 5))
+
+    def apply(self, leader: tuple[int | None, int] | None) -> None:
+        topics = [TopicInfo(e.UnknownTopic.code, name="t")]
+        if leader is not None:
+            topics = [TopicInfo(name="t", topic_id=1, partitions=[PartitionInfo(0, *leader, [1, 2], [1])])]
+        self.cache.apply(MetadataResponse("c", 1, 1, [BrokerInfo(1, "h", 1), BrokerInfo(2, "h", 2)], topics))
+
+    def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
+        self.tasks.append(asyncio.get_running_loop().create_task(work, name=name))
+        return self.tasks[-1]
+
+    async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None:
+        self.asked.append((set(topics), set(avoid)))
+        await asyncio.sleep(0)
+        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        if answer == (0, 0):
+            raise e.BrokerUnreachable
+        self.apply(answer)
+
+    def tell(self) -> None:
+        self.told.set()
+
+    async def ended(self) -> None:
+        async with asyncio.timeout(5):
+            await self.tasks[-1]
+
+
+async def test_others_are_asked_until_there_is_a_newer_leader() -> None:
+    cluster = Cluster((1, 5), (0, 0), (None, 6), (2, 7))
+    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    await cluster.ended()
+    assert cluster.told.is_set() and len(cluster.asked) == 4
+    assert all(asked == ({"t"}, {1}) for asked in cluster.asked)
+    assert cluster.watch.has_newer(TP, 5) and not cluster.watch.has_newer(TP, 7) and not cluster.watch.lost_leaders
+
+
+async def test_what_works_again_is_not_asked_for() -> None:
+    cluster = Cluster((1, 5))
+    cluster.watch.lost(TP, 1, 5, cluster.tell, after=10.0)
+    await asyncio.sleep(0.01)
+    assert cluster.asked == []
+    cluster.watch.found(TP)
+    cluster.watch._earlier.set()
+    await cluster.ended()
+    assert cluster.asked == [] and not cluster.told.is_set()
+
+
+async def test_a_doubt_becomes_a_loss_at_once() -> None:
+    cluster = Cluster((2, 6))
+    cluster.watch.lost(TP, 1, 5, cluster.tell, after=10.0)
+    await asyncio.sleep(0.01)
+    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    await cluster.ended()
+    assert cluster.told.is_set()
+
+
+async def test_one_who_leaves_does_not_take_the_others_along() -> None:
+    cluster, other = Cluster((1, 5), (1, 5), (2, 6)), asyncio.Event()
+    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    cluster.watch.lost(TP, 1, 5, other.set)
+    cluster.watch.found(TP, cluster.tell)
+    await cluster.ended()
+    assert other.is_set() and not cluster.told.is_set()
+
+
+async def test_a_topic_that_is_gone_is_nobodys_business() -> None:
+    cluster = Cluster(None)
+    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    await cluster.ended()
+    assert not cluster.told.is_set() and not cluster.watch.lost_leaders
+
+
+async def test_silence_means_something_within_half_a_request_timeout() -> None:
+    assert Cluster((1, 5)).watch.suspect_seconds == 0.05
+
+
+@pytest.mark.parametrize("error", [e.NotLeader, e.ConnectionLost, e.LeaseExpired, e.FencedLeaderEpoch])
+def test_errors_that_another_leader_may_help(error: type[e.FlyqError]) -> None:
+    assert is_leadership(error())
+
+
+@pytest.mark.parametrize("error", [e.NotEnoughReplicas, e.StorageFull, e.RecordTooLarge, e.BrokerBusy])
+def test_errors_that_it_does_not(error: type[e.FlyqError]) -> None:
+    assert not is_leadership(error())
+
+
+def test_a_broker_that_is_behind_is_tried_again_soon() -> None:
+    """The next leader may hear of it after everybody else."""
+    behind = Behind()
+    stale = e.NotLeader(details={"leader": 1, "leader_epoch": 4})
+    delays = [behind.delay("q", stale, 5) for _ in range(20)]
+    assert delays[:3] == [0.005, 0.01, 0.02] and max(d for d in delays if d is not None) < 3
+    assert behind.delay("q", e.NotReady(), 5) is not None
+    assert behind.delay("q", e.NotLeader(details={"leader": 1, "leader_epoch": 5}), 5) is None
+    assert behind.delay("q", e.NotLeader(), 5) is None and behind.delay("q", e.NotEnoughReplicas(), 5) is None
+    assert behind.delay("q", stale, 5) == 0.005, "it begins anew"
+
+
+def test_hints_bring_addresses() -> None:
+    cache = MetadataCache()
+    info = TopicInfo(name="t", topic_id=1, partitions=[PartitionInfo(0, 1, 5, [1], [1])])
+    cache.apply(MetadataResponse("c", 1, 1, [BrokerInfo(1, "h", 1)], [info]))
+    assert not cache.take_hint("t", 0, {"leader": 2, "leader_epoch": 6}), "nobody knows where it is"
+    for details in ({"leader": "2", "leader_epoch": 6}, {"leader": 2}, {"leader": None, "leader_epoch": 6}):
+        assert not cache.take_hint("t", 0, details)
+    assert not cache.take_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 99_999})
+    assert cache.take_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 7171})
+    assert cache.leader("t", 0) == (2, 6) and str(cache.brokers[2]) == "h2:7171"
+    assert not cache.take_hint("t", 0, {"leader": 1, "leader_epoch": 5, "host": "h", "port": 1})

@@ -1,0 +1,83 @@
+"""Whoever is refused comes back later and later."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import pairwise
+from typing import Any, cast
+
+import pytest
+
+from flyq.client.cluster.bootstrap import Address
+from flyq.client.cluster.login_backoff import LONGEST_SECONDS, LoginPauses
+from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError
+
+HERE, THERE = Address("a", 1), Address("b", 1)
+
+
+class Broker:
+    """Answers as it is told, and notes when it was asked."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.error: FlyqError | None = AuthenticationFailed("the password is wrong")
+        self.asked: list[tuple[float, Address]] = []
+        self.gate: asyncio.Event | None = None
+
+    async def __call__(self, address: Address) -> Any:
+        self.asked.append((self.now, address))
+        if self.gate is not None:
+            await self.gate.wait()
+        if self.error is not None:
+            raise self.error
+        return cast(Any, address)
+
+
+async def test_a_refused_login_is_tried_less_and_less_often() -> None:
+    """An old password in one program kept out all others of its user on the same machine."""
+    broker = Broker()
+    connect = LoginPauses(broker, lambda: broker.now)
+    while broker.now < 3 * LONGEST_SECONDS:
+        with pytest.raises(AuthenticationFailed, match="the password is wrong"):
+            await connect(HERE)
+        broker.now += 0.5
+    times = [at for at, _ in broker.asked]
+    pauses = [later - earlier for earlier, later in pairwise(times)]
+    assert pauses[:4] == [1, 2, 4, 8] and pauses[-1] == LONGEST_SECONDS
+
+
+async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() -> None:
+    broker = Broker()
+    connect = LoginPauses(broker, lambda: broker.now)
+    with pytest.raises(AuthenticationFailed):
+        await connect(HERE)
+    broker.now, broker.gate = 5.0, asyncio.Event()
+    tries = [asyncio.create_task(connect(HERE)) for _ in range(5)]
+    await asyncio.wait(tries, return_when=asyncio.FIRST_COMPLETED)
+    tries[0].cancel()  # whoever gives up leaves the way free
+    await asyncio.wait(tries)
+    broker.gate.set()
+    assert len(broker.asked) == 2
+    with pytest.raises(AuthenticationFailed):
+        await connect(HERE)
+    assert len(broker.asked) == 3
+
+
+async def test_other_brokers_and_other_errors_are_none_of_it() -> None:
+    broker = Broker()
+    connect = LoginPauses(broker, lambda: broker.now)
+    for address in (HERE, THERE):
+        with pytest.raises(AuthenticationFailed):
+            await connect(address)
+    assert len(broker.asked) == 2
+    broker.now, broker.error = 1.0, BrokerUnreachable("nobody listens")
+    for _ in range(5):
+        with pytest.raises(BrokerUnreachable):
+            await connect(HERE)
+    broker.error = None
+    assert cast(Any, await connect(HERE)) == HERE  # forgiven
+    broker.error = AuthenticationFailed("the user was deleted")
+    with pytest.raises(AuthenticationFailed):
+        await connect(HERE)
+    broker.now, broker.error = 2.0, None
+    assert cast(Any, await connect(HERE)) == HERE

@@ -1,0 +1,359 @@
+"""Where a consumer stands, with time as a number."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.metadata import PartitionView
+from flyq.client.consumer.fetch_state import FetchPlan, FetchState
+from flyq.client.consumer.partition_state import PartitionState, Reset
+from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import CorruptBatch, NotLeader, UnknownTopic
+from flyq.model.ids import TopicPartition
+from flyq.protocol.messages.core import AT_EARLIEST, FetchResult
+from flyq.records.builder import encode_batch, hole_batch
+
+A, B = TopicPartition("t", 0), TopicPartition("t", 1)
+
+
+def batch(base: int, count: int, size: int = 10, epoch: int = 3) -> bytes:
+    return bytes(encode_batch([1] * count, None, [bytes(size)] * count, base_offset=base, leader_epoch=epoch))
+
+
+def machine(*tps: TopicPartition, **changes: Any) -> FetchState:
+    fetch = FetchState(ConsumerSettings(**changes), Backoff(0.1, 1.0, Random(1)))
+    fetch.assign([(tp, 9) for tp in tps or (A,)], None)
+    for state in fetch.partitions.values():
+        fetch.move(state, 0)
+    return fetch
+
+
+def leader(tp: TopicPartition) -> PartitionView:
+    return PartitionView(1, 3)
+
+
+def start(fetch: FetchState, now: float = 0.0) -> FetchPlan:
+    (plan,) = fetch.wanted(now, leader).values()
+    fetch.started(1, plan)
+    return plan
+
+
+def answer(fetch: FetchState, plan: FetchPlan, *data: bytes) -> list[bool]:
+    fetch.finished(1, plan)
+    frame = sum(map(len, data))
+    return [
+        fetch.received(
+            ticket, FetchResult(size=len(part), high_watermark=99, log_start_offset=0), memoryview(part), frame
+        )
+        for ticket, part in zip(plan.tickets, data, strict=True)
+    ]
+
+
+def state_of(fetch: FetchState, tp: TopicPartition = A) -> PartitionState:
+    return fetch.partitions[tp]
+
+
+def test_one_request_covers_all_partitions_of_a_broker() -> None:
+    fetch = machine(A, B)
+    plan = start(fetch)
+    assert [(p.topic_id, p.partition, p.offset, p.leader_epoch) for p in plan.request.partitions] == [
+        (9, 0, 0, 3),
+        (9, 1, 0, 3),
+    ]
+    assert fetch.wanted(0.0, leader) == {}, "each partition is asked for once at a time"
+
+
+def test_the_next_fetch_goes_on_behind_what_came_with_its_epoch() -> None:
+    fetch = machine()
+    assert answer(fetch, start(fetch), batch(0, 5) + batch(5, 2, epoch=4)) == [True]
+    (part,) = start(fetch).request.partitions
+    assert (part.offset, part.last_epoch) == (7, 4)
+    state = state_of(fetch)
+    assert (state.position, state.fetch_from, state.high_watermark, len(state.ready)) == (0, 7, 99, 2)
+    assert fetch.next_ready() is state
+    size = state.buffered
+    received = fetch.take(state)
+    assert received.header.next_offset == 5 and fetch.buffered == state.buffered == size - received.header.size
+
+
+def test_a_batch_that_starts_before_the_offset_is_taken() -> None:
+    fetch = machine()
+    fetch.move(state_of(fetch), 3)
+    answer(fetch, start(fetch), batch(0, 5))
+    assert state_of(fetch).fetch_from == 5 and state_of(fetch).error is None
+
+
+def test_holes_are_crossed() -> None:
+    fetch = machine()
+    answer(fetch, start(fetch), bytes(hole_batch(0, 9, 3)) + batch(10, 1))
+    assert state_of(fetch).fetch_from == 11
+
+
+def test_an_answer_to_an_older_position_is_dropped() -> None:
+    fetch = machine()
+    plan = start(fetch)
+    fetch.move(state_of(fetch), 50)
+    second = start(fetch)
+    assert second.request.partitions[0].offset == 50, "a seek does not wait for the fetch under way"
+    assert answer(fetch, plan, batch(0, 5)) == [False]
+    assert state_of(fetch).in_flight == 1 and fetch.buffered == 0
+    assert answer(fetch, second, batch(50, 1)) == [True]
+    assert state_of(fetch).in_flight == 0
+
+
+def test_fetches_of_a_broker_are_bounded() -> None:
+    fetch = machine()
+    for offset in range(3):
+        fetch.move(state_of(fetch), offset)
+        start(fetch)
+    fetch.move(state_of(fetch), 9)
+    assert fetch.wanted(0.0, leader) == {}
+
+
+def test_nothing_is_asked_for_while_enough_waits() -> None:
+    fetch = machine(A, B, max_partition_fetch_bytes=2000, prefetch_bytes=3000)
+    answer(fetch, start(fetch), batch(0, 20, 100), b"")
+    assert state_of(fetch).buffered > 2000
+    assert [p.partition for p in start(fetch).request.partitions] == [1]
+    fetch = machine(A, B, prefetch_bytes=2000)
+    answer(fetch, start(fetch), batch(0, 20, 100), b"")
+    assert fetch.wanted(0.0, leader) == {}
+    fetch.take(state_of(fetch))
+    assert len(start(fetch).request.partitions) == 2
+
+
+def test_who_was_served_stands_at_the_end() -> None:
+    fetch = machine(A, B)
+    answer(fetch, start(fetch), batch(0, 1), b"")
+    assert [p.partition for p in start(fetch).request.partitions] == [1, 0]
+
+
+def test_partitions_take_turns() -> None:
+    fetch = machine(A, B)
+    answer(fetch, start(fetch), batch(0, 1) + batch(1, 1), batch(0, 1))
+    order = []
+    while (state := fetch.next_ready()) is not None:
+        order.append(state.tp.partition)
+        fetch.take(state)
+    assert order == [0, 1, 0]
+
+
+def test_paused_partitions_are_neither_fetched_nor_handed_out() -> None:
+    fetch = machine(A, B)
+    answer(fetch, start(fetch), batch(0, 1), b"")
+    state_of(fetch).paused = True
+    assert fetch.next_ready() is None
+    assert [p.partition for p in start(fetch).request.partitions] == [1]
+
+
+def test_what_paused_partitions_hold_gives_way_to_the_others() -> None:
+    fetch = machine(A, B, prefetch_bytes=2000)
+    state = state_of(fetch)
+    fetch.move(state, 20)
+    fetch.move(state_of(fetch, B), 7)
+    moves = state.moves
+    answer(fetch, start(fetch), batch(20, 20, 100), b"")
+    state.paused = True
+    (part,) = start(fetch).request.partitions
+    assert (part.partition, part.offset) == (1, 7)
+    assert (fetch.buffered, state.buffered, len(state.ready)) == (0, 0, 0)
+    assert (state.position, state.fetch_from, state.moves) == (20, 20, moves), "it is read again, not moved"
+    state.paused = False
+    assert start(fetch).request.partitions[0].offset == 20
+
+
+def test_what_paused_partitions_hold_is_kept_while_nobody_needs_the_room() -> None:
+    fetch = machine(A, B, prefetch_bytes=2000)
+    answer(fetch, start(fetch), batch(0, 15, 100), b"")
+    state = state_of(fetch)
+    state.paused = True
+    held = state.buffered
+    plan = start(fetch)
+    assert 0 < held == fetch.buffered < 2000, "there is room for both"
+    assert fetch.wanted(0.0, leader) == {} and state.buffered == held, "all the others are asked for"
+    answer(fetch, plan, batch(0, 50, 100))
+    assert state_of(fetch, B).buffered > 2000
+    assert fetch.wanted(0.0, leader) == {} and state.buffered == held, "it would make no room"
+
+
+def test_only_as_much_gives_way_as_is_needed() -> None:
+    c = TopicPartition("t", 2)
+    fetch = machine(A, B, c, prefetch_bytes=2000)
+    answer(fetch, start(fetch), batch(0, 9, 100), batch(0, 15, 100), b"")
+    for tp in (A, B):
+        state_of(fetch, tp).paused = True
+    assert [t.state.tp for t in start(fetch).tickets] == [c]
+    assert (state_of(fetch, A).buffered > 0, state_of(fetch, B).buffered) == (True, 0), "the largest goes first"
+
+
+def test_a_reset_or_a_seek_is_told_apart_from_reading_again() -> None:
+    fetch = machine()
+    state = state_of(fetch)
+    answer(fetch, start(fetch), batch(0, 5))
+    before = (state.moves, state.generation)
+    fetch.read_again(state)
+    assert (state.moves, state.generation) == (before[0], before[1] + 1)
+    fetch.look_up(state, Reset(AT_EARLIEST))
+    fetch.move(state, 0)
+    assert state.moves == before[0] + 2
+
+
+def test_a_small_piece_does_not_hold_a_large_frame() -> None:
+    fetch = machine(A, B)
+    plan = start(fetch)
+    frame = memoryview(batch(0, 1) + batch(0, 1, 100_000))
+    fetch.finished(1, plan)
+    small = len(batch(0, 1))
+    for ticket, data in zip(plan.tickets, (frame[:small], frame[small:]), strict=True):
+        fetch.received(ticket, FetchResult(size=len(data)), data, len(frame))
+    assert state_of(fetch, A).ready[0].data.obj is not frame.obj
+    assert state_of(fetch, B).ready[0].data.obj is frame.obj, "large payloads are sliced, not copied"
+
+
+@pytest.mark.parametrize(
+    ("data", "good", "skip_to", "last"),
+    [
+        (b"x" * 10, 0, 1, 0),
+        (batch(0, 5) + b"x" * 100, 1, 6, 5),
+        (batch(0, 5)[:-1], 0, 1, 0),
+        (batch(0, 5) + batch(7, 2), 1, 7, 6),
+        (batch(3, 2), 0, 3, 2),
+        (batch(0, 5) + batch(3, 2), 1, 6, 5),
+    ],
+    ids=["short", "garbage", "cut off", "gap", "later", "again"],
+)
+def test_damage_is_named_and_can_be_skipped(data: bytes, good: int, skip_to: int, last: int) -> None:
+    fetch = machine()
+    answer(fetch, start(fetch), data)
+    state = state_of(fetch)
+    assert len(state.ready) == good
+    assert isinstance(state.error, CorruptBatch) and state.error.details["last_offset"] == last
+    assert fetch.wanted(9.0, leader) == {}
+    for _ in range(good):
+        fetch.take(state)
+    assert fetch.next_ready() is state
+    assert fetch.skip(state) == skip_to
+    assert (state.position, state.error) == (skip_to, None)
+    assert start(fetch).request.partitions[0].offset == skip_to
+
+
+def test_a_batch_that_cannot_be_decoded_is_skipped_behind_its_end() -> None:
+    fetch = machine()
+    answer(fetch, start(fetch), batch(0, 5) + batch(5, 5))
+    state = state_of(fetch)
+    plan = start(fetch)
+    fetch.damaged(state, CorruptBatch("bad"), state.ready[0].header)
+    assert fetch.buffered == 0 and fetch.next_ready() is state
+    assert answer(fetch, plan, batch(10, 1)) == [False]
+    assert fetch.skip(state) == 5
+    assert fetch.skip(state) == -1, "nothing is wrong any more"
+
+
+def test_what_may_pass_is_tried_again_later() -> None:
+    fetch = machine()
+    plan = start(fetch)
+    fetch.finished(1, plan)
+    assert fetch.failed(plan.tickets[0], NotLeader("moved"), 5.0)
+    assert fetch.wanted(5.01, leader) == {} and state_of(fetch).error is None
+    assert 5.08 <= fetch.next_retry(5.0) <= 5.12
+    answer(fetch, start(fetch, 5.2), b"")
+    assert state_of(fetch).attempts == 0 and state_of(fetch).trouble is None
+
+
+def test_what_cannot_pass_is_the_users() -> None:
+    fetch = machine()
+    plan = start(fetch)
+    fetch.finished(1, plan)
+    fetch.failed(plan.tickets[0], UnknownTopic(), 5.0)
+    assert fetch.next_ready() is state_of(fetch) and fetch.wanted(99.0, leader) == {}
+
+
+def test_leaderless_partitions_are_told_apart() -> None:
+    fetch = machine(A, B)
+
+    def only_b(tp: TopicPartition) -> PartitionView | None:
+        return leader(tp) if tp == B else PartitionView(None, 4)
+
+    assert [s.tp for s in fetch.leaderless(0.0, only_b)] == [A]
+    assert [t.state.tp for t in fetch.wanted(0.0, only_b)[1].tickets] == [B]
+    assert len(fetch.leaderless(0.0, lambda tp: None)) == 2
+
+
+def test_assign_keeps_what_stays_and_forgets_what_goes() -> None:
+    fetch = machine(A, B)
+    answer(fetch, start(fetch), batch(0, 1), batch(0, 1))
+    kept = state_of(fetch, B)
+    new = TopicPartition("u", 0)
+    fetch.assign([(B, 9), (new, 10)], Reset(AT_EARLIEST))
+    assert list(fetch.partitions) == [B, new]
+    assert fetch.partitions[B] is kept and kept.ready and kept.reset is None
+    assert fetch.partitions[new].reset == Reset(AT_EARLIEST)
+    assert fetch.buffered == kept.buffered
+
+
+moves = st.lists(
+    st.one_of(
+        st.tuples(st.just("fetch"), st.just(0)),
+        st.tuples(st.just("answer"), st.integers(0, 4)),
+        st.tuples(st.just("take"), st.just(0)),
+        st.tuples(st.just("seek"), st.integers(0, 30)),
+        st.tuples(st.just("read again"), st.just(0)),
+    ),
+    max_size=60,
+)
+
+
+@given(moves)
+@settings(deadline=None, max_examples=150)
+def test_what_is_handed_out_has_no_gaps_for_any_history(history: list[tuple[str, int]]) -> None:
+    """Between seeks, offsets follow each other; bytes and requests are counted exactly."""
+    fetch = machine(max_partition_fetch_bytes=1024, prefetch_bytes=1024)
+    state = state_of(fetch)
+    plans: list[FetchPlan] = []
+    expected = 0
+    for kind, number in history:
+        if kind == "fetch":
+            for plan in fetch.wanted(0.0, leader).values():
+                fetch.started(1, plan)
+                plans.append(plan)
+        elif kind == "answer" and plans:
+            plan = plans.pop(number % len(plans))
+            offset = plan.request.partitions[0].offset
+            first = offset - offset % 3  # batches of 3; some answers start before the offset
+            answer(fetch, plan, b"".join(batch(first + 3 * i, 3) for i in range(number)))
+        elif kind == "take" and state.ready:
+            received = fetch.take(state)
+            assert received.header.base_offset <= expected < received.header.next_offset
+            expected = state.position = received.header.next_offset
+        elif kind == "seek":
+            fetch.move(state, number)
+            expected = number
+        elif kind == "read again":
+            fetch.read_again(state)
+        assert state.error is None
+        assert fetch.buffered == state.buffered == sum(r.header.size for r in state.ready)
+        assert state.in_flight == sum(p.tickets[0].generation == state.generation for p in plans) <= 1
+
+
+@pytest.mark.parametrize("paused", [False, True])
+def test_partitions_at_their_end_do_not_take_the_last_request_from_one_with_a_backlog(paused: bool) -> None:
+    """Found by a benchmark: three long polls took all places, and the backlog stood still for fetch_max_wait_ms."""
+    *ending, busy = tps = [TopicPartition("t", number) for number in range(4)]
+    fetch = machine(*tps, max_partition_fetch_bytes=1024)
+    answer(fetch, start(fetch), *[batch(0, 99)] * 3, batch(0, 50, size=100))  # all buffers are full; 99 is the end
+    for tp in ending[:2]:
+        fetch.take(state_of(fetch, tp))
+        start(fetch)
+    fetch.take(state_of(fetch, ending[2]))
+    assert fetch.wanted(0.0, leader) == {}
+    if paused:
+        state_of(fetch, busy).paused = True
+    else:
+        fetch.take(state_of(fetch, busy))
+    assert [asked.partition for asked in start(fetch).request.partitions] == ([2] if paused else [2, 3])

@@ -1,0 +1,99 @@
+"""What is on its way to the user, and how a call that is cancelled gives it back."""
+
+from __future__ import annotations
+
+from random import Random
+
+from flyq.client.backoff import Backoff
+from flyq.client.consumer.fetch_state import FetchState
+from flyq.client.consumer.partition_state import PartitionState
+from flyq.client.consumer.pending_records import Chunk, Gathered
+from flyq.client.records import ConsumerRecord
+from flyq.client.settings import ConsumerSettings
+from flyq.model.ids import TopicPartition
+
+A = TopicPartition("t", 0)
+
+
+def machine() -> tuple[FetchState, PartitionState]:
+    fetch = FetchState(ConsumerSettings(), Backoff(0.1, 1.0, Random(1)))
+    fetch.assign([(A, 9)], None)
+    fetch.move(fetch.partitions[A], 3)
+    return fetch, fetch.partitions[A]
+
+
+def chunk(state: PartitionState, *offsets: int, end: int) -> Chunk:
+    return Chunk(state, [ConsumerRecord("t", 0, offset, 1, None, b"v", (), 1) for offset in offsets], end)
+
+
+def test_the_position_moves_behind_what_is_taken_and_at_the_end_behind_the_batch() -> None:
+    _, state = machine()
+    part = chunk(state, 3, 5, 6, end=9)
+    assert [r.offset for r in part.take(2)] == [3, 5] and state.position == 6
+    assert [r.offset for r in part.take(2)] == [6] and state.position == 9
+    assert part.at == 3
+
+
+def test_a_chunk_forgets_the_list_it_has_given_away() -> None:
+    _, state = machine()
+    part = chunk(state, 3, 4, end=5)
+    part.take(9).append(ConsumerRecord("t", 0, 5, 1, None, b"mine", (), 1))
+    assert part.at >= len(part.records)
+
+
+def test_a_chunk_is_valid_until_its_partition_goes_elsewhere_or_reads_again() -> None:
+    fetch, state = machine()
+    read_again, moved = chunk(state, 3, end=4), chunk(state, 3, end=4)
+    assert read_again.is_valid
+    fetch.read_again(state)
+    moved.generation = state.generation
+    assert moved.is_valid
+    fetch.move(state, 3)
+    assert [part for part in (read_again, moved) if part.is_valid] == [], "also when it goes to where it stands"
+
+
+def test_what_was_gathered_goes_back_to_before_the_call() -> None:
+    fetch, state = machine()
+    found = Gathered()
+    found.add(chunk(state, 3, 5, end=7), 9)
+    found.add(chunk(state, 7, 8, end=9), 1)
+    assert (found.count, [r.offset for r in found.records[A]], state.position) == (3, [3, 5, 7], 8)
+    state.position = 20  # over a hole
+    fetch.read_again(state)
+    assert list(found.starts()) == [(state, 3)]
+
+
+def test_a_move_since_is_not_undone() -> None:
+    fetch, state = machine()
+    found = Gathered()
+    found.add(chunk(state, 3, end=4), 9)
+    fetch.move(state, 4)
+    assert list(found.starts()) == []
+    found.add(chunk(state, 4, end=5), 9)
+    assert list(found.starts()) == [(state, 4)], "what came behind the move goes back to it"
+
+
+def test_a_partition_assigned_anew_is_another_one() -> None:
+    fetch, state = machine()
+    found = Gathered()
+    found.add(chunk(state, 3, end=4), 9)
+    fetch.assign([], None)
+    fetch.assign([(A, 9)], None)
+    assert list(found.starts()) == []
+    new = fetch.partitions[A]
+    fetch.move(new, 8)
+    found.add(chunk(new, 8, end=9), 9)
+    assert list(found.starts()) == [(new, 8)]
+
+
+def test_what_was_gathered_before_the_user_went_elsewhere_is_dropped() -> None:
+    fetch, state = machine()
+    found = Gathered()
+    found.add(chunk(state, 3, 5, end=7), 9)
+    fetch.move(state, 4)
+    found.drop(A)
+    assert (found.count, found.records, list(found.starts())) == (0, {}, [])
+    found.drop(A)
+    found.add(chunk(state, 5, end=7), 9)
+    assert (found.count, [r.offset for r in found.records[A]]) == (1, [5])
+    assert list(found.starts()) == [(state, 4)]

@@ -1,0 +1,46 @@
+"""Commits without gaps, against a plain model."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq.client.group.commit_tracker import GapFree
+
+
+@settings(deadline=None, max_examples=200)
+@given(st.lists(st.integers(1, 5), min_size=1, max_size=40), st.randoms(use_true_random=False))
+def test_never_behind_what_is_not_finished(gaps: list[int], random: object) -> None:
+    """Offsets have holes (compaction); records are finished in any order, between others that are added."""
+    offsets = [sum(gaps[: i + 1]) for i in range(len(gaps))]
+    tracker, added, finished = GapFree(), 0, set()
+    while len(finished) < len(offsets):
+        open_ = [o for o in offsets[:added] if o not in finished]
+        if added < len(offsets) and (not open_ or random.random() < 0.5):  # type: ignore[attr-defined]
+            tracker.added(offsets[added])
+            added += 1
+        else:
+            done = random.choice(open_)  # type: ignore[attr-defined]
+            finished.add(done)
+            tracker.finished(done, done * 10)
+        whole = [o for i, o in enumerate(offsets[:added]) if all(p in finished for p in offsets[: i + 1])]
+        assert tracker.committable == (whole[-1] + 1 if whole else None)
+        assert tracker.leader_epoch == (whole[-1] * 10 if whole else -1)
+        assert len(tracker) == added - len(whole)
+        assert tracker.oldest == next((o for o in offsets[:added] if o not in finished and o not in whole), None)
+    assert len(tracker) == 0
+    assert tracker.last == offsets[-1]
+
+
+def test_one_that_never_finishes_holds_back_the_rest() -> None:
+    tracker = GapFree()
+    for offset in range(100):
+        tracker.added(offset)
+    for offset in range(100):
+        if offset != 7:
+            tracker.finished(offset, 1)
+    assert (tracker.committable, tracker.oldest, len(tracker)) == (7, 7, 93)
+    for wrong in (99, 5):
+        with pytest.raises(ValueError, match="comes after"):
+            tracker.added(wrong)

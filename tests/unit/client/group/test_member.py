@@ -1,0 +1,209 @@
+"""The client's half of membership (O2-O4)."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+from flyq.client.group.member import Adopted, Find, GroupMember, Lost, Refused, Revoked, Send, State
+from flyq.model.errors import FencedMember, GroupFull, LeaseExpired, NotAuthorized, NotCoordinator, UnknownMember
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+
+A, B, C = (4, 0), (4, 1), (4, 2)
+
+
+class Bench:
+    """A member, and what it wants."""
+
+    def __init__(self, **more: Any) -> None:
+        ids = count(1)
+        self.now = 100.0
+        self.member = GroupMember(b"g", ["t"], self.now, lambda: b"m%d" % next(ids), **more)
+
+    def tick(self, seconds: float = 0.0) -> list[Any]:
+        self.now += seconds
+        self.member.tick(self.now)
+        return self.member.take()
+
+    def sent(self, seconds: float = 0.0) -> GroupHeartbeatRequest:
+        [request] = [out.request for out in self.tick(seconds) if isinstance(out, Send)]
+        return request
+
+    def answer(self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, le: int = 1, error: Any = None) -> Any:
+        response = GroupHeartbeatResponse(
+            seq=request.seq, leader_epoch=le, epoch=epoch, assigned=list(assigned), session_ms=10_000,
+            heartbeat_ms=3_000, error=error.code if error else 0,
+        )  # fmt: skip
+        self.member.answered(request, response, self.now)
+        return self.member.take()
+
+
+def joined(*assigned: Any, **more: Any) -> Bench:
+    bench = Bench(**more)
+    bench.answer(bench.sent(), 5)
+    bench.answer(bench.sent(), 6, *assigned)
+    return bench
+
+
+def test_join_adopt_and_hand_out() -> None:
+    bench = Bench()
+    request = bench.sent()
+    assert (request.epoch, request.member, request.topics, request.owned) == (0, b"m1", ["t"], [])
+    assert bench.answer(request, 5) == []
+    assert bench.member.state is State.MEMBER
+    again = bench.sent()  # at once: what it owns in this epoch is waited for
+    assert again.epoch == 5
+    assert bench.answer(again, 6, A, B) == [Adopted((A, B), 6)]
+    assert bench.member.may_hand_out(A, bench.now)
+    assert not bench.member.may_hand_out(C, bench.now)
+    assert bench.sent().owned == [A, B]
+    assert bench.tick(0.5) == []
+    assert bench.member.commit_stamp() == (b"m1", 6, 1)
+    assert bench.member.commit_stamp() == (b"m1", 6, 2)
+
+
+def test_o4_within_an_epoch_it_only_shrinks() -> None:
+    bench = joined(A, B)
+    assert bench.answer(bench.sent(), 6, A, C) == [Revoked((B,))]
+    assert not bench.member.may_hand_out(B, bench.now)
+    assert bench.member.owned == {A, B}
+    assert bench.answer(bench.sent(3.1), 6, A, B) == []  # it is being released all the same
+    bench.member.released([B], bench.now)
+    request = bench.sent()
+    assert (request.owned, request.epoch) == ([A], 6)
+    assert bench.answer(request, 7, A, C) == [Adopted((C,), 7)]
+
+
+def test_o4_old_answers_are_ignored() -> None:
+    bench = joined(A)
+    first, second = bench.sent(), bench.sent(3.1)
+    assert bench.answer(second, 7, A, B, le=2) == [Adopted((B,), 7)]
+    third = bench.sent()
+    assert bench.answer(first, 9, C, le=2) == []  # an older heartbeat
+    assert bench.answer(third, 9, C, le=1) == []  # an older coordinator
+    fourth = bench.sent(3.1)
+    assert bench.answer(fourth, 6, le=2) == []  # an older epoch
+    assert bench.answer(fourth, 9, le=2) == []  # twice
+    assert (bench.member.owned, bench.member.epoch) == ({A, B}, 7)
+
+
+def test_o3_the_session_counts_from_when_it_was_sent() -> None:
+    bench = joined(A)
+    request = bench.sent()
+    bench.now += 4
+    bench.answer(request, 6, A)
+    assert bench.member.holds_session(bench.now + 5.9)
+    assert not bench.member.holds_session(bench.now + 6)
+    bench.now += 6
+    assert not bench.member.may_hand_out(A, bench.now)
+    lost, new = bench.tick()
+    assert isinstance(lost, Lost)
+    assert lost.partitions == (A,)
+    assert (new.request.member, new.request.epoch, new.request.owned) == (b"m2", 0, [])
+
+
+def test_o3_an_answer_after_the_session_is_none() -> None:
+    bench = joined()
+    request = bench.sent()
+    bench.now += 11
+    assert bench.answer(request, 7, A) == []
+    assert bench.member.member_id == b"m2"
+    assert bench.member.owned == set()
+
+
+def test_fenced_and_unknown_members_drop_everything_and_join_anew() -> None:
+    for error in (FencedMember, UnknownMember):
+        bench = joined(A)
+        out = bench.answer(bench.sent(), 0, error=error)
+        assert isinstance(out[0], Lost)
+        leaves = [o.request for o in out if isinstance(o, Send)]
+        assert [(r.member, r.epoch) for r in leaves] == ([(b"m1", -1)] if error is FencedMember else [])
+        assert bench.sent().member == b"m2"
+        for leave in leaves:
+            assert bench.answer(leave, -1) == []
+        assert bench.member.state is State.JOINING
+
+
+def test_refusals_that_pass_are_asked_again() -> None:
+    bench = joined(A)
+    assert bench.answer(bench.sent(), 0, error=LeaseExpired) == []
+    assert bench.tick(0.2) == []
+    assert bench.answer(bench.sent(0.2), 0, error=NotCoordinator) == [Find()]
+    bench.member.coordinator_is(4, bench.now)
+    assert bench.sent().leader_epoch == 4
+    bench.member.no_answer(bench.sent(3.1), bench.now)
+    assert bench.member.take() == [Find()]
+
+
+def test_a_group_that_does_not_want_it_is_asked_slowly() -> None:
+    bench = Bench()
+    [refused] = bench.answer(bench.sent(), 0, error=GroupFull)
+    assert isinstance(refused, Refused)
+    assert bench.tick(9) == []
+    assert bench.sent(2).member == b"m1"
+
+
+def test_a_member_that_may_no_longer_read_gives_everything_back_and_says_why() -> None:
+    bench = joined(A)
+    lost, leave, refused = bench.answer(bench.sent(), 0, error=NotAuthorized)
+    assert isinstance(lost, Lost) and isinstance(refused, Refused)
+    assert isinstance(refused.error, NotAuthorized)
+    assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
+    assert bench.tick(9) == []
+    assert bench.sent(2).member == b"m2"
+
+
+def test_a_member_that_may_not_even_leave_is_gone_all_the_same() -> None:
+    bench = joined()
+    bench.member.leave(bench.now)
+    bench.answer(bench.sent(), 0, error=NotAuthorized)
+    assert bench.member.state is State.LEFT
+
+
+def test_heartbeats_without_an_answer_are_repeated_and_their_memory_is_bounded() -> None:
+    bench = joined(A)
+    bench.sent()
+    seqs = [bench.sent(1.01).seq for _ in range(8)]
+    assert seqs == sorted(set(seqs))
+    for _ in range(100):
+        bench.tick(1.01)
+    assert len(bench.member._sent) <= 16
+
+
+def test_max_poll_gives_everything_to_others_until_somebody_polls() -> None:
+    bench = joined(A, rebalance_timeout_ms=8_000)
+    bench.answer(bench.sent(), 6, A)
+    bench.answer(bench.sent(3.1), 6, A)
+    bench.answer(bench.sent(3.1), 6, A)
+    lost, leave = bench.tick(2.0)
+    assert isinstance(lost, Lost)
+    assert "max_poll" in lost.reason
+    assert leave.request.epoch == -1
+    assert bench.member.state is State.IDLE
+    assert bench.tick(100) == []
+    assert bench.member.next_due == float("inf")
+    bench.member.polled(bench.now)
+    assert bench.sent().member == b"m2"
+
+
+def test_leaving() -> None:
+    bench = joined(A, instance=b"i")
+    bench.member.released([A], bench.now)
+    bench.member.leave(bench.now, static=True)
+    request = bench.sent()
+    assert (request.epoch, request.instance) == (-2, b"i")
+    assert bench.sent(1.5).epoch == -2  # until it is answered
+    assert bench.answer(request, -2) == []
+    assert bench.member.state is State.LEFT
+    assert bench.tick(100) == []
+    gone = joined(A)
+    gone.member.leave(gone.now)
+    assert isinstance(gone.answer(gone.sent(), 0, error=UnknownMember)[0], Lost)
+    assert gone.member.state is State.LEFT
+
+
+def test_subscriptions_travel_with_every_heartbeat() -> None:
+    bench = joined(A)
+    bench.answer(bench.sent(), 6, A)
+    bench.member.subscribe(["u", "t", "u"], bench.now)
+    assert bench.sent().topics == ["t", "u"]

@@ -1,0 +1,152 @@
+"""A membership between two threads: adoptions have serial numbers, and waiting is polling."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+from flyq.client.group.member import Find, GroupMember, Send
+from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Taken, Trouble
+from flyq.model.errors import GroupFull, NotAvailable, RequestTimedOut, UnknownMember
+from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+
+A, B = (4, 0), (4, 1)
+
+
+class Bench:
+    """Both ends, and the clock between them."""
+
+    def __init__(self, **more: Any) -> None:
+        ids = count(1)
+        self.now = 100.0
+        self.events: list[Event] = []
+        self.kicks = 0
+        member = GroupMember(b"g", ["t"], self.now, lambda: b"m%d" % next(ids), **more)
+        self.membership = Membership(member, lambda: self.now, self.events.extend)
+        self.membership.kick = self._kick
+
+    def _kick(self) -> None:
+        self.kicks += 1
+
+    def heard(self) -> list[Event]:
+        heard, self.events[:] = list(self.events), []
+        return heard
+
+    def step(self, seconds: float = 0.0) -> list[Send | Find]:
+        self.now += seconds
+        return self.membership.step()[0]
+
+    def sent(self, seconds: float = 0.0) -> GroupHeartbeatRequest:
+        [request] = [out.request for out in self.step(seconds) if isinstance(out, Send)]
+        return request
+
+    def answer(self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, error: Any = None) -> list[Event]:
+        response = GroupHeartbeatResponse(
+            seq=request.seq, leader_epoch=1, epoch=epoch, assigned=list(assigned), session_ms=10_000,
+            heartbeat_ms=3_000, error=error.code if error else 0,
+        )  # fmt: skip
+        self.membership.answered(request, response)
+        return self.heard()
+
+    def join(self, *assigned: Any) -> dict[Any, int]:
+        self.answer(self.sent(), 5)
+        [given] = self.answer(self.sent(), 6, *assigned)
+        assert isinstance(given, Given)
+        return dict(given.partitions)
+
+
+def test_given_asked_released() -> None:
+    bench = Bench()
+    assert bench.answer(bench.sent(), 5) == [Joined(b"m1")]
+    assert bench.answer(bench.sent(), 6, A, B) == [Given({A: 1, B: 2})]
+    m = bench.membership
+    assert m.may_hand_out(A, 1)
+    assert not m.may_hand_out(A, 2)
+    assert bench.answer(bench.sent(), 6, B) == [Asked({A: 1})]
+    assert not m.may_hand_out(A, 1)
+    assert m.may_finish(A, 1)
+    assert m.stamp({A: 1}).held == {A}, "what is done may be committed until the release"
+    m.released({A: 7})
+    assert m.may_finish(A, 1), "another adoption was meant"
+    m.released({A: 1})
+    assert bench.kicks == 2
+    assert not m.may_finish(A, 1)
+    assert bench.sent().owned == [B]
+    bench.now += 10
+    assert not m.may_hand_out(B, 2), "the session is over, whatever was heard since"
+
+
+def test_an_earlier_adoption_is_not_the_present_one() -> None:
+    """The user's loop was blocked: it still has records of serial 1."""
+    bench = Bench()
+    first = bench.join(A)
+    assert first == {A: 1}
+    [taken] = bench.answer(bench.sent(3.1), 0, error=UnknownMember())
+    assert isinstance(taken, Taken)
+    assert taken.partitions == {A: 1}
+    assert bench.answer(bench.sent(), 8) == [Joined(b"m2")]
+    assert bench.answer(bench.sent(), 9, A) == [Given({A: 2})]
+    m = bench.membership
+    assert not m.may_hand_out(A, 1)
+    assert m.stamp({A: 1}) == (b"m2", 0, 0, frozenset())
+    assert m.stamp({A: 2}) == (b"m2", 9, 1, {A})
+    assert m.stamp({A: 2}).seq == 2
+
+
+def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
+    bench = Bench(rebalance_timeout_ms=5_000)
+    bench.join(A)
+    m = bench.membership
+    m.is_waiting()
+    for _ in range(8):
+        assert bench.answer(bench.sent(3.1), 6, A) == []
+    m.is_busy()
+    assert bench.answer(bench.sent(3.1), 6, A) == []
+    bench.step(2.0)
+    [taken] = bench.heard()
+    assert isinstance(taken, Taken)
+    assert "max_poll" in taken.reason
+    assert bench.step(60) == [], "nothing, until the user calls"
+    kicks = bench.kicks
+    m.is_busy()
+    assert bench.kicks == kicks + 1
+    assert bench.sent().epoch == 0
+    assert m.view.state.value == "joining"
+
+
+def test_a_handler_that_began_long_ago_counts_from_then() -> None:
+    bench = Bench(rebalance_timeout_ms=5_000)
+    bench.join(A)
+    began = bench.now
+    bench.answer(bench.sent(3.1), 6, A)
+    bench.membership.is_busy(began)
+    bench.step(2.0)
+    assert [type(event) for event in bench.heard()] == [Taken]
+
+
+def test_troubles_are_told_once() -> None:
+    bench = Bench()
+    request = bench.sent()
+    for error in (RequestTimedOut(), RequestTimedOut()):
+        assert [type(out) for out in bench.membership.failed(request, error)] == [Find]
+    bench.membership.troubled(NotAvailable())
+    assert [type(event.error) for event in bench.heard() if isinstance(event, Trouble)] == [
+        RequestTimedOut, NotAvailable,
+    ]  # fmt: skip
+    bench.answer(request, 5)
+    bench.membership.troubled(NotAvailable())
+    assert len(bench.heard()) == 1
+    [refused] = bench.answer(bench.sent(5.0), 0, error=GroupFull())
+    assert isinstance(refused, Trouble)
+    assert refused.for_good
+
+
+def test_leaving() -> None:
+    bench = Bench()
+    bench.join(A)
+    bench.membership.leave()
+    request = bench.sent()
+    assert (request.epoch, request.owned) == (-1, [])
+    assert bench.answer(request, -1) == [Left()]
+    assert bench.membership.has_left
+    assert bench.step(100) == []

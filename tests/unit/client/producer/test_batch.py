@@ -1,0 +1,33 @@
+"""The outcome of a batch, as its deliveries tell it."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+
+from flyq.client.producer.batch import Batch, Delivery
+from flyq.model.errors import UnknownTopic
+
+
+def test_a_failed_delivery_is_not_kept_by_its_error() -> None:
+    """An error keeps the frames it went through, these the delivery, and that the error: a whole client, for ever."""
+
+    def fail() -> None:
+        batch = Batch("t", 0, 0.0, 0.0)
+        delivery = Delivery(batch, 0)
+        batch.finish(-1, UnknownTopic("gone", {"topic": "t"}))
+        for _ in range(2):
+            with pytest.raises(UnknownTopic, match="gone") as raised:
+                delivery.result()
+            assert raised.value.details == {"topic": "t"}
+            with pytest.raises(UnknownTopic):
+                raise delivery.exception() or AssertionError
+
+    def batches() -> int:
+        gc.collect()
+        return sum(isinstance(kept, Batch) for kept in gc.get_objects())
+
+    before = batches()
+    fail()
+    assert batches() == before

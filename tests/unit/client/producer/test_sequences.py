@@ -1,0 +1,417 @@
+"""Numbers of an idempotent producer's batches: rule by rule, then against a broker that loses what it can (P1-P5)."""
+
+from __future__ import annotations
+
+import contextlib
+from random import Random
+from typing import Any
+
+import pytest
+
+from flyq.client.backoff import Backoff
+from flyq.client.cluster.metadata import PartitionView, TopicView
+from flyq.client.partitioner import PARTITIONERS
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import Batch
+from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.producer.sequences import MAX_NUMBERED, Identity, Sequencer
+from flyq.model.errors import (
+    ConnectionLost,
+    DeliveryTimeout,
+    DeliveryUnknown,
+    DuplicateSequence,
+    FencedProducer,
+    FlyqError,
+    NotEnoughReplicas,
+    NotLeader,
+    OutOfOrderSequence,
+    RecordTooLarge,
+    RejectedByValidator,
+    StorageFailed,
+    UnknownProducer,
+)
+from flyq.records.header import BatchHeader, iter_headers, parse_header
+from flyq.records.reader import read_records
+from flyq.records.validation import check_produced
+from flyq.storage.producers.sequence_check import NEW, judge
+from flyq.storage.producers.state import ProducerTable
+
+Numbers = tuple[int, int, int]
+
+
+class Rig:
+    """An accumulator with one record a batch, and one partition."""
+
+    def __init__(self, **changes: Any) -> None:
+        self.sequencer = Sequencer()
+        defaults: dict[str, Any] = {
+            "batch_size": 200,
+            "linger": 0.0,
+            "buffer_memory": 10**6,
+            "max_request_bytes": 10**5,
+            "delivery_timeout": 10.0,
+            "backoff": Backoff(0.1, 1.0, Random(1)),
+            "sequencer": self.sequencer,
+        }
+        self.acc = Accumulator(**(defaults | changes))
+        view = TopicView("t", 1, (PartitionView(1, 1),), "", 1 << 20)
+        self.topic: TopicQueues = self.acc.topic(view, PARTITIONERS.get("sticky-key-hash")(Random(1)))
+        self.queue: PartitionQueue = self.topic.queues[0]
+
+    def put(self, *values: bytes, now: float = 0.0) -> list[Batch]:
+        return [self.acc.append(self.topic, None, v.ljust(100, b"."), None, 1, 0, now) for v in values]
+
+    def take(self, now: float = 0.0, room: int = 10**5) -> list[Numbers]:
+        return [numbers(batch) for batch in self.acc.take(self.queue, room, now)]
+
+    def fail(self, error: FlyqError, *, unknown: bool = False, now: float = 0.0) -> list[Batch]:
+        return self.acc.failed(self.queue, error, unknown=unknown, now=now)
+
+
+def numbers(batch: Batch) -> Numbers:
+    assert batch.sealed is not None
+    header = parse_header(batch.sealed)
+    check_produced(bytes(batch.sealed))
+    assert (batch.identity, batch.sequence) == ((header.producer_id, header.producer_epoch), header.base_sequence)
+    return header.producer_id, header.producer_epoch, header.base_sequence
+
+
+@pytest.fixture
+def rig() -> Rig:
+    made = Rig()
+    made.sequencer.learned(Identity(7, 0))
+    return made
+
+
+def test_nothing_is_sent_before_there_is_an_identity() -> None:
+    rig = Rig()
+    assert not rig.acc.lacks_identity, "an idle producer asks for none"
+    rig.put(b"a")
+    assert rig.acc.ready(1.0) == [] and rig.acc.lacks_identity and rig.sequencer.to_raise is None
+    assert rig.acc.next_wakeup() == 10.0, "only the deadline is left to wait for"
+    rig.sequencer.learned(Identity(7, 0))
+    assert rig.acc.ready(1.0) == [rig.queue] and not rig.acc.lacks_identity
+    assert rig.take() == [(7, 0, 0)]
+
+
+def test_records_fail_when_there_is_no_identity_to_be_had() -> None:
+    rig = Rig()
+    (batch,) = rig.put(b"a")
+    assert rig.acc.refuse(NotLeader("no")) == [batch]
+    assert isinstance(batch.error, NotLeader) and rig.acc.buffered == 0
+
+
+def test_batches_are_numbered_when_they_are_taken_and_five_at_most(rig: Rig) -> None:
+    rig.put(*[b"%d" % i for i in range(8)])
+    assert rig.take() == [(7, 0, n) for n in range(MAX_NUMBERED)]
+    assert rig.acc.ready(0.0) == [], "one request under way"
+    rig.acc.succeeded(rig.queue, 40)
+    assert rig.take() == [(7, 0, n) for n in (5, 6, 7)]
+
+
+def test_retries_keep_their_numbers(rig: Rig) -> None:
+    """P4, also when later batches travel with them."""
+    batches = rig.put(b"a", b"b")
+    first = rig.take()
+    assert rig.fail(ConnectionLost(), unknown=True) == []
+    rig.put(b"c")
+    assert rig.take(1.0) == [*first, (7, 0, 2)]
+    assert [batch.attempts for batch in batches] == [2, 2]
+    rig.acc.succeeded(rig.queue, 5, [5, 9, 20])
+    assert [batch.base_offset for batch in batches] == [5, 9]
+
+
+def test_sequences_wrap(rig: Rig) -> None:
+    rig.put(b"a")
+    rig.take()
+    rig.acc.succeeded(rig.queue, 0)
+    rig.queue.next_sequence = 2**31 - 1
+    rig.put(b"b", b"c")
+    assert rig.take() == [(7, 0, 2**31 - 1), (7, 0, 0)]
+
+
+@pytest.mark.parametrize("error", [RejectedByValidator("no"), RecordTooLarge("no")])
+def test_numbers_of_what_was_surely_not_written_are_used_again(rig: Rig, error: FlyqError) -> None:
+    (bad,) = rig.put(b"bad")
+    rig.take()
+    assert rig.fail(error) == [bad]
+    rig.put(b"good")
+    assert rig.take() == [(7, 0, 0)]
+    assert not rig.sequencer.wanted
+
+
+def test_a_batch_that_ran_out_of_time_leaves_no_gap(rig: Rig) -> None:
+    """It was refused each time: what comes after it takes its numbers."""
+    rig.put(b"late", now=0.0)
+    late, second = *rig.put(b"late2", now=0.0), *rig.put(b"x", now=5.0)
+    rig.take()
+    rig.fail(NotEnoughReplicas(), now=1.0)
+    assert late in rig.acc.expire(10.5)
+    assert rig.take(11.0) == [(7, 0, 0)] and not second.done
+
+
+def test_given_up_with_an_unknown_outcome(rig: Rig) -> None:
+    """P5: a newer epoch; what may be in the log is not sent again; what surely is not, is."""
+    first, second = *rig.put(b"a", now=0.0), *rig.put(b"b", now=5.0)
+    rig.take(5.0)
+    rig.fail(ConnectionLost(), unknown=True, now=6.0)
+    third = rig.put(b"c", now=6.0)[0]
+    assert rig.acc.expire(10.5) == [first, second]
+    assert isinstance(first.error, DeliveryTimeout) and isinstance(second.error, DeliveryUnknown)
+    assert {b.error.details["outcome"] for b in (first, second) if b.error} == {"unknown"}
+    assert rig.acc.lacks_identity and rig.sequencer.to_raise == (7, 0)
+    assert rig.acc.ready(11.0) == [] and not third.done
+    rig.sequencer.learned(Identity(7, 1))
+    assert rig.take(11.0) == [(7, 1, 0)]
+
+
+def test_a_final_refusal_with_an_unknown_outcome(rig: Rig) -> None:
+    """Its numbers may be in the log: nothing else gets them."""
+    (batch,) = rig.put(b"a")
+    rig.take()
+    assert rig.fail(StorageFailed("EIO"), unknown=True) == [batch]
+    assert isinstance(batch.error, StorageFailed) and batch.error.details == {"outcome": "unknown"}
+    rig.put(b"b")
+    assert rig.acc.ready(1.0) == [] and rig.acc.lacks_identity
+    rig.sequencer.learned(Identity(7, 1))
+    assert rig.take(1.0) == [(7, 1, 0)]
+
+
+def test_time_is_over_while_the_request_is_under_way(rig: Rig) -> None:
+    """The late answer decides what became of the numbers."""
+    for answer, following in (("written", (7, 0, 1)), ("refused", (7, 0, 0)), ("lost", None)):
+        rig = Rig()
+        rig.sequencer.learned(Identity(7, 0))
+        (batch,) = rig.put(b"a")
+        rig.take()
+        assert rig.acc.expire(10.5) == [batch]
+        rig.put(b"next", now=10.5)
+        if answer == "written":
+            rig.acc.succeeded(rig.queue, 3)
+        else:
+            rig.fail(NotLeader() if answer == "refused" else ConnectionLost(), unknown=answer == "lost", now=10.5)
+        assert rig.take(12.0) == ([] if following is None else [following]) or rig.acc.ready(12.0) == []
+        assert rig.sequencer.wanted == (following is None)
+
+
+def test_after_forgetting_nothing_begins_under_the_same_identity(rig: Rig) -> None:
+    """What comes back may have been numbered before; what is remembered goes on."""
+    rig.put(b"a")
+    rig.take()
+    rig.acc.succeeded(rig.queue, 0)
+    rig.sequencer.forgot()
+    rig.put(b"b")
+    assert not rig.acc.lacks_identity and rig.take() == [(7, 0, 1)]
+    again = rig.acc.topic(rig.topic.view, rig.topic.partitioner)
+    rig.acc.append(again, None, b"c", None, 1, 0, 0.0)
+    assert rig.acc.ready(0.0) == [] and rig.acc.lacks_identity and rig.sequencer.to_raise is None
+    rig.sequencer.learned(Identity(8, 0))
+    assert [numbers(batch) for batch in rig.acc.take(again.queues[0], 10**5, 0.0)] == [(8, 0, 0)]
+
+
+@pytest.mark.parametrize("error", [UnknownProducer("gone"), OutOfOrderSequence("gap"), FencedProducer("newer")])
+def test_a_broken_sequence(rig: Rig, error: FlyqError) -> None:
+    """What was never sent before is sent under a newer identity, at once and without anybody noticing."""
+    batches = rig.put(b"a", b"b")
+    rig.take()
+    assert rig.fail(error) == []
+    assert rig.acc.ready(9.0) == []
+    assert rig.sequencer.to_raise == (None if isinstance(error, FencedProducer) else (7, 0))
+    rig.sequencer.learned(Identity(8, 0))
+    assert rig.take(9.0) == [(8, 0, 0), (8, 0, 1)]
+    rig.acc.succeeded(rig.queue, 0)
+    assert all(batch.done and batch.error is None for batch in batches)
+
+
+def test_a_broken_sequence_after_a_lost_answer(rig: Rig) -> None:
+    batches = rig.put(b"a", b"b")
+    rig.take(room=200)
+    rig.fail(ConnectionLost(), unknown=True)
+    rig.take(1.0)
+    assert rig.fail(UnknownProducer("gone"), now=1.0) == [batches[0]]
+    assert isinstance(batches[0].error, DeliveryUnknown)
+    rig.sequencer.learned(Identity(7, 1))
+    assert rig.take(9.0) == [(7, 1, 0)]
+
+
+def test_an_old_duplicate_is_a_success(rig: Rig) -> None:
+    batches = rig.put(b"a", b"b")
+    rig.take()
+    assert rig.fail(DuplicateSequence("old")) == [], "one of the two: each is asked for alone"
+    assert rig.take() == [(7, 0, 0)]
+    assert rig.fail(DuplicateSequence("old")) == []
+    assert rig.take() == [(7, 0, 1)]
+    rig.acc.succeeded(rig.queue, 9)
+    assert [(b.error, b.base_offset) for b in batches] == [(None, -1), (None, 9)]
+
+
+def test_partitions_have_numbers_of_their_own() -> None:
+    """And go to a newer identity one by one, each when it has to."""
+    rig = Rig()
+    view = TopicView("t", 1, (PartitionView(1, 1),) * 2, "", 1 << 20)
+    topic = rig.acc.topic(view, PARTITIONERS.get("sticky-key-hash")(Random(1)))
+    rig.sequencer.learned(Identity(7, 0))
+    for partition in (0, 1):
+        for _ in range(2):
+            rig.acc.append(topic, None, b"v".ljust(150), None, 1, partition, 0.0)
+    one, two = topic.queues
+    assert [numbers(b) for b in rig.acc.take(one, 300, 0.0)] == [(7, 0, 0)]
+    assert [numbers(b) for b in rig.acc.take(two, 300, 0.0)] == [(7, 0, 0)]
+    rig.acc.failed(one, UnknownProducer(), unknown=False, now=0.0)
+    rig.sequencer.learned(Identity(7, 1))
+    rig.acc.succeeded(two, 0)
+    assert [numbers(b) for b in rig.acc.take(two, 300, 9.0)] == [(7, 0, 1)]
+    assert [numbers(b) for b in rig.acc.take(one, 300, 9.0)] == [(7, 1, 0)]
+    rig.acc.failed(two, UnknownProducer(), unknown=False, now=9.0)
+    assert not rig.sequencer.wanted, "there is a newer identity already"
+    assert [numbers(b) for b in rig.acc.take(two, 300, 99.0)] == [(7, 1, 0)]
+
+
+# -- against a broker -------------------------------------------------------------------------------------
+
+
+class Broker:
+    """A log with the leader's check, which may lose its end, or its memory of producers."""
+
+    def __init__(self) -> None:
+        self.batches: list[tuple[BatchHeader, list[bytes]]] = []
+        self.table = ProducerTable()
+        self.next_pid = 0
+
+    def produce(self, data: bytes) -> list[int]:
+        found = check_produced(data)
+        places = judge(self.table, found, 0) or [NEW] * len(found)
+        for i, (at, header) in enumerate(found):
+            if places[i] == NEW:
+                places[i] = len(self.batches)
+                values = [r.value or b"" for r in read_records(data[at : at + header.size])]
+                self.batches.append((header, values))
+                self.table.appended(*header[9:12], header.last_offset_delta, places[i], 0)
+        return places
+
+
+class Run:
+    """One producer, one partition, one broker, and everything between them that may go wrong."""
+
+    def __init__(self, seed: int, *, forgetful: bool) -> None:
+        self.rng = Random(seed)
+        self.rig = Rig(delivery_timeout=self.rng.choice((3.0, 30.0)), batch_size=self.rng.choice((200, 700)))
+        self.broker = Broker()
+        self.forgetful = forgetful
+        self.now = 0.0
+        self.sent: dict[bytes, Batch] = {}
+        self.late: list[bytes] = []
+        self.request = b""
+
+    def step(self) -> None:
+        self.now += self.rng.choice((0.01, 0.1, 0.5))
+        rig = self.rig
+        for _ in range(self.rng.randint(0, 3)):
+            value = b"%d" % len(self.sent)
+            self.sent[value] = rig.put(value, now=self.now)[0]
+        if self.late and self.rng.random() < 0.1:  # a frame of a connection that is gone, read at last
+            try:
+                self.broker.produce(self.late.pop(0))
+            except FlyqError:
+                self.late.clear()
+        if self.forgetful and self.rng.random() < 0.1 and not self.late and not rig.queue.in_flight:
+            doubtful = [batch for batch in rig.queue.batches if batch.unknown]
+            self.broker.table = self.broker.table if doubtful else ProducerTable()  # P4: never while it may retry
+        if rig.acc.lacks_identity and self.rng.random() < 0.5:
+            self.identify()
+        if rig.queue.in_flight:
+            self.answer()
+        elif rig.queue in rig.acc.ready(self.now):
+            taken = rig.acc.take(rig.queue, self.rng.choice((300, 10**5)), self.now)
+            self.request = b"".join(bytes(batch.sealed or b"") for batch in taken)
+        rig.acc.expire(self.now)
+
+    def identify(self) -> None:
+        before = self.rig.sequencer.to_raise
+        if before is None:
+            self.broker.next_pid += 1
+            before = Identity(self.broker.next_pid, -1)
+        self.rig.sequencer.learned(Identity(before.producer_id, before.epoch + 1))
+
+    def answer(self) -> None:
+        rig, kind = self.rig, self.rng.random()
+        data = self.request
+        if kind < 0.15:
+            self.lose(data, arrives=False)
+        elif kind < 0.3:
+            self.lose(data, arrives=True)
+        elif kind < 0.4:
+            rig.acc.failed(rig.queue, NotEnoughReplicas(), unknown=False, now=self.now)
+        elif kind < 0.5:
+            return  # it takes longer
+        else:
+            try:
+                places = self.broker.produce(data)
+            except FlyqError as error:
+                rig.acc.failed(rig.queue, error, unknown=False, now=self.now)
+            else:
+                rig.acc.succeeded(rig.queue, places[0], places)
+
+    def lose(self, data: bytes, *, arrives: bool) -> None:
+        if arrives:
+            with contextlib.suppress(FlyqError):
+                self.broker.produce(data)
+        elif self.rng.random() < 0.5:
+            self.late = [data]
+        self.rig.acc.failed(self.rig.queue, ConnectionLost(), unknown=True, now=self.now)
+
+    def run(self, steps: int) -> None:
+        for _ in range(steps):
+            self.step()
+        self.check()
+
+    def check(self) -> None:
+        written = [value.rstrip(b".") for _, values in self.broker.batches for value in values]
+        copies = {value: written.count(value) for value in self.sent}
+        for value, batch in self.sent.items():
+            if batch.done and batch.error is None:
+                assert copies[value] == 1, f"{value!r} was acknowledged and is there {copies[value]} times"
+            elif batch.done and batch.error is not None:
+                assert copies[value] <= 1, f"{value!r} is there {copies[value]} times"
+                if batch.error.details.get("outcome") == "not written":
+                    assert copies[value] == 0, f"{value!r} is there, and was told not to be"
+            else:
+                assert copies[value] <= 1, f"{value!r} is there {copies[value]} times"
+        order = [int(value) for value in written]
+        assert order == sorted(order), "the order of the calls"
+        seen = [(h.producer_id, h.producer_epoch, h.base_sequence) for h, _ in self.broker.batches]
+        assert len(set(seen)) == len(seen), "I12"
+
+
+@pytest.mark.parametrize("forgetful", [False, True])
+@pytest.mark.parametrize("seed", range(100))
+def test_once_and_in_order_whatever_is_lost(seed: int, forgetful: bool) -> None:
+    """I12, P5: frames, answers and old frames that come late; brokers that forget a producer that is idle."""
+    run = Run(seed, forgetful=forgetful)
+    run.run(150)
+    assert run.broker.batches
+
+
+def test_the_check_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the newer epoch, or with one that sends again what may be there, records come twice or go missing."""
+
+    def careless(self: Sequencer, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
+        queue.stale, self.wanted = True, True
+        for batch in queue.batches:
+            batch.sequence = -1
+        return []
+
+    monkeypatch.setattr(Sequencer, "start_over", careless)
+    with pytest.raises(AssertionError, match="times"):
+        for seed in range(150):
+            Run(seed, forgetful=False).run(150)
+
+
+def test_headers_are_whole_batches() -> None:
+    """`iter_headers` sees what a request of several batches holds."""
+    rig = Rig()
+    rig.sequencer.learned(Identity(1, 0))
+    rig.put(b"a", b"b", b"c")
+    taken = rig.acc.take(rig.queue, 10**5, 0.0)
+    data = b"".join(bytes(batch.sealed or b"") for batch in taken)
+    assert [header.base_sequence for _, header in iter_headers(data)] == [0, 1, 2]

@@ -1,0 +1,163 @@
+"""Server-sent events: answers when they change, in bounded memory whatever the reader does."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from flyq.gateway.rest import live
+from flyq.model.security import Quota
+from flyq.model.session import Credential, Session
+from flyq.protocol.messages import core as m
+from flyq.protocol.request import Reply, Request
+from flyq.security.quotas import Quotas
+
+
+class Reader:
+    """A browser's end."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+        self.left = b""
+
+    @classmethod
+    async def open(cls, door: Any, query: str) -> Reader:
+        made = cls(*await door.connect())
+        made.writer.write(f"GET /v1/live?{query} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        async with asyncio.timeout(10):
+            made.left = await made.reader.readuntil(b"\r\n\r\n")
+        return made
+
+    async def event(self) -> tuple[str, Any]:
+        """The next one: its name and what it says. HTTP's chunks are between the lines."""
+        name = ""
+        async with asyncio.timeout(20):
+            while True:
+                line = await self.reader.readline()
+                assert line, "the stream is over"
+                if line.startswith(b"event: "):
+                    name = line[7:].decode().strip()
+                elif line.startswith(b"data: "):
+                    return name, json.loads(line[6:])
+
+
+def topics(number: int, filling: int = 0) -> Reply:
+    known = [m.TopicInfo(name=f"t{at}" + "x" * filling, topic_id=at) for at in range(number)]
+    return Reply(m.MetadataResponse("cluster", 3, 1, [], known))
+
+
+@pytest.fixture
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A second is a twentieth of one."""
+    monkeypatch.setattr(live, "number", lambda text, *_: int(text) / 20)
+    monkeypatch.setattr(live, "SHARED_SECONDS", live.SHARED_SECONDS / 20)
+
+
+@pytest.mark.usefixtures("quick")
+async def test_answers_come_when_they_change(door: Any) -> None:
+    count = 1
+
+    def answer(request: Request) -> Reply:
+        return topics(count)
+
+    door.answer = answer
+    reader = await Reader.open(door, "path=/v1/topics&path=/v1/topics%3Fafter%3Da")
+    first = dict([await reader.event(), await reader.event()])
+    assert {name: len(said["topics"]) for name, said in first.items()} == {"0": 1, "1": 1}
+    asked = len(door.requests)
+    async with asyncio.timeout(20):
+        while len(door.requests) < asked + 4:  # noqa: ASYNC110 (it is asked again, and nothing has changed)
+            await asyncio.sleep(0.05)
+    count = 2
+    assert len((await reader.event())[1]["topics"]) == 2
+    reader.writer.close()
+
+
+async def test_errors_are_told_as_a_get_tells_them(door: Any) -> None:
+    reader = await Reader.open(door, "path=/v1/nothing")
+    assert (await reader.event())[1]["error"]["name"] == "InvalidRequest"
+    reader.writer.close()
+
+
+@pytest.mark.parametrize(
+    "query",
+    ["", "path=/metrics", "path=/v1/live%3Fpath%3D/v1/topics", "path=/v1/binary", "path=http://evil.example/v1/topics",
+     "path=/v1/topics&every=0", "&".join(["path=/v1/topics"] * 9)],
+)  # fmt: skip
+async def test_only_answers_below_v1_are_followed(door: Any, query: str) -> None:
+    status, body = await door.get(f"/v1/live?{query}")
+    assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
+
+
+async def test_there_are_only_so_many_streams(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "MAX_STREAMS", 1)
+    monkeypatch.setattr(live, "HEARTBEAT_SECONDS", 0.1)  # with the next one it notices that nobody is there
+    reader = await Reader.open(door, "path=/v1/topics")
+    status, body = await door.get("/v1/live?path=/v1/topics")
+    assert (status, json.loads(body)["error"]["name"]) == (503, "BrokerBusy")
+    reader.writer.close()
+    async with asyncio.timeout(20):
+        while door.gateway.live.streams:  # noqa: ASYNC110 (the server hears of the close in its own time)
+            await asyncio.sleep(0.02)
+
+
+async def test_one_user_cannot_take_all_streams(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "MOST_OF_ONE", 1)
+    session = Session("User:ann", Credential.PASSWORD, "ann")
+    monkeypatch.setattr(live, "session_of", lambda request: session)
+    readers = [await Reader.open(door, "path=/v1/topics")]
+    status, body = await door.get("/v1/live?path=/v1/topics")
+    assert (status, json.loads(body)["error"]["name"]) == (503, "BrokerBusy")
+    session = Session("User:bob", Credential.PASSWORD, "bob")
+    readers.append(await Reader.open(door, "path=/v1/topics"))
+    assert await readers[1].event()
+    for reader in readers:
+        reader.writer.close()
+
+
+@pytest.mark.usefixtures("quick")
+async def test_what_is_followed_counts_for_quotas(door: Any) -> None:
+    """A stream was one request, whatever came through it."""
+    quotas = door.registry.meter = Quotas()
+    quotas.use({"address:*": Quota("address:*", {"bytes_out_per_second": 1024})})
+    door.answer = lambda _: topics(1, 20_000)
+    reader = await Reader.open(door, "path=/v1/topics")
+    assert "topics" in (await reader.event())[1]
+    assert (await reader.event())[1]["error"]["name"] == "BrokerBusy"
+    reader.writer.close()
+
+
+@pytest.mark.usefixtures("quick")
+async def test_who_never_reads_is_dropped_and_costs_little(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "PATIENCE_SECONDS", 0.5)
+    size = 200_000
+    at = 0
+
+    def answer(request: Request) -> Reply:
+        nonlocal at
+        at += 1
+        return topics(at % 7 + 1, size)
+
+    door.answer = answer
+    reader = await Reader.open(door, "path=/v1/topics&path=/v1/topics")
+    reader.writer.transport.pause_reading()  # type: ignore[attr-defined]
+    most = 0
+    async with asyncio.timeout(60):
+        while door.gateway.live.streams:
+            most = max(most, *(stream.waiting for stream in door.gateway.live.streams))
+            await asyncio.sleep(0.02)
+    reader.writer.close()
+    assert most <= 2 * 8 * (size + 200), "the newest answer of each path waits, and no other"
+
+
+async def test_streams_end_with_the_broker(door: Any) -> None:
+    reader = await Reader.open(door, "path=/v1/topics")
+    await reader.event()
+    await door.gateway.stop_accepting()
+    async with asyncio.timeout(20):
+        await reader.reader.read()
+    reader.writer.close()
+    assert not door.gateway.live.streams

@@ -1,0 +1,71 @@
+"""Clients that ask over HTTP for much and take nothing of it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+from flyq.model.errors import BrokerBusy
+from flyq.model.limits import MIB, UNSENT_BYTE_BUDGET
+from flyq.protocol.messages import core as m
+from flyq.protocol.request import Reply, Request
+
+ASK = b"GET /v1/topics HTTP/1.1\r\nHost: localhost\r\n\r\n"
+SIZE = 8 * MIB
+
+
+def much(request: Request) -> Reply:
+    return Reply(m.MetadataResponse("cluster", 1, 1, [], [m.TopicInfo(name="x" * SIZE, topic_id=1)]))
+
+
+async def slow_reader(door: Any) -> asyncio.StreamWriter:
+    """It has asked, and the broker has its answer at hand."""
+    _, writer = await door.connect()
+    writer.transport.pause_reading()
+    before = door.registry.unsent
+    writer.write(ASK)
+    async with asyncio.timeout(20):
+        while door.registry.unsent <= before:  # noqa: ASYNC110 (the broker tells nobody)
+            await asyncio.sleep(0.001)
+    return writer  # type: ignore[no-any-return]
+
+
+async def settled(door: Any) -> None:
+    async with asyncio.timeout(20):
+        while door.registry.unsent or door.registry.held:  # noqa: ASYNC110 (as above)
+            await asyncio.sleep(0.001)
+
+
+async def test_what_waits_is_counted_until_it_is_taken_or_the_client_is_gone(door: Any) -> None:
+    door.answer = much
+    reader, taker = await door.connect()
+    taker.transport.pause_reading()
+    taker.write(ASK)
+    gone = await slow_reader(door)
+    assert 0 < door.registry.unsent <= 2 * (SIZE + 1000)
+    taker.transport.resume_reading()
+    async with asyncio.timeout(20):
+        head = await reader.readuntil(b"\r\n\r\n")
+        length = int(head.lower().split(b"content-length: ")[1].split(b"\r\n")[0])
+        assert len(json.loads(await reader.readexactly(length))["topics"]) == 1
+    gone.transport.abort()
+    await settled(door)
+    taker.close()
+
+
+async def test_nobody_else_gets_much_while_too_much_waits(door: Any) -> None:
+    door.answer = much
+    waiting = [await slow_reader(door)]
+    while door.registry.unsent < UNSENT_BYTE_BUDGET:
+        waiting.append(await slow_reader(door))
+    status, body = await door.get("/v1/topics")
+    assert (status, json.loads(body)["error"]["name"]) == (503, BrokerBusy.__name__)
+    assert (await door.get("/livez"))[0] == 200
+    now = asyncio.get_running_loop().time()
+    door.registry.sweep(now)
+    door.registry.sweep(now + 61)
+    await settled(door)
+    assert (await door.get("/v1/topics"))[0] == 200
+    for writer in waiting:
+        writer.close()

@@ -1,0 +1,104 @@
+"""M0 against its text, written down again here from the rule."""
+
+from __future__ import annotations
+
+import itertools
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq.metadata.controller.isr_change import settle
+from flyq.metadata.image.image import PartitionState
+
+BROKERS = (3, 1, 2, 5, 4)
+SUBSETS = st.sets(st.sampled_from(BROKERS))
+
+
+def state(replicas: tuple[int, ...], isr: set[int], elr: set[int], leader: int | None) -> PartitionState:
+    return PartitionState(
+        9,
+        0,
+        replicas,
+        tuple(r for r in replicas if r in isr),
+        tuple(r for r in replicas if r in elr),
+        leader,
+        leader_epoch=4,
+        partition_epoch=7,
+    )
+
+
+def oracle(
+    p: PartitionState, new: set[int], m: int, fenced: set[int], unclean: int | None
+) -> tuple[set[int], set[int], int | None]:
+    old = set(p.isr) | set(p.elr)
+    elr = set() if len(new) >= m else (old - new) - {unclean}
+    isr = set(new)
+    if p.leader in isr and p.leader not in fenced:
+        return isr, elr, p.leader
+    live = [r for r in p.replicas if r in isr and r not in fenced]
+    if live:
+        return isr, elr, live[0]
+    if not isr:
+        eligible = [r for r in p.replicas if r in elr and r not in fenced]
+        if eligible:
+            isr = {eligible[0]}
+            elr = set() if m <= 1 else elr - isr
+            return isr, elr, eligible[0]
+    return isr, elr, None
+
+
+@settings(deadline=None, max_examples=400)
+@given(
+    st.integers(1, 5),
+    SUBSETS,
+    SUBSETS,
+    SUBSETS,
+    SUBSETS,
+    st.integers(1, 5),
+    st.none() | st.sampled_from(BROKERS),
+    st.data(),
+)
+def test_settle_is_the_rule(
+    size: int,
+    isr: set[int],
+    elr: set[int],
+    new: set[int],
+    fenced: set[int],
+    m: int,
+    unclean: int | None,
+    data: st.DataObject,
+) -> None:
+    replicas = BROKERS[:size]
+    isr, new = isr & set(replicas), new & set(replicas)
+    elr = (elr & set(replicas)) - isr
+    leader = data.draw(st.sampled_from([None, *sorted(isr)]))
+    before = state(replicas, isr, elr, leader)
+    after = settle(before, new, min_insync=min(m, size), fenced=fenced, unclean=unclean)
+    want_isr, want_elr, want_leader = oracle(before, new, min(m, size), fenced, unclean)
+    assert (set(after.isr), set(after.elr), after.leader) == (want_isr, want_elr, want_leader)
+    assert after.leader_epoch - before.leader_epoch == (after.leader != before.leader)
+    changed = (after.isr, after.elr, after.leader) != (before.isr, before.elr, before.leader)
+    assert after.partition_epoch - before.partition_epoch == changed
+    assert after is before or changed
+    # I11, and nobody outside ISR and ELR is ever elected
+    assert after.leader is None or after.leader in after.isr
+    assert not set(after.isr) & set(after.elr)
+    assert len(after.isr) < min(m, size) or not after.elr
+    assert after.leader is None or after.leader in isr | elr | new
+    for members in (after.isr, after.elr):
+        assert all(replicas.index(a) < replicas.index(b) for a, b in itertools.pairwise(members))
+
+
+def test_the_last_member_is_remembered_and_elected_again() -> None:
+    """The last replica standing: it leaves the ISR, stays eligible, and leads again when it is back."""
+    alone = state((1, 2, 3), {1}, {2}, 1)
+    gone = settle(alone, set(), min_insync=2, fenced={1, 2, 3})
+    assert (gone.isr, gone.elr, gone.leader, gone.leader_epoch) == ((), (1, 2), None, 5)
+    back = settle(gone, gone.isr, min_insync=2, fenced={1, 3})
+    assert (back.isr, back.elr, back.leader, back.leader_epoch) == ((2,), (1,), 2, 6)
+
+
+def test_an_unclean_copy_is_not_eligible() -> None:
+    alone = state((1, 2, 3), {1}, {2}, 1)
+    gone = settle(alone, set(), min_insync=2, fenced={2, 3}, unclean=1)
+    assert (gone.isr, gone.elr, gone.leader) == ((), (2,), None)

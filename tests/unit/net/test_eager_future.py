@@ -1,0 +1,54 @@
+"""A prompt's listener is called once, in the stack of whoever settles it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from flyq.net.eager_future import Prompt
+
+
+async def test_the_listener_hears_at_once_and_others_as_ever() -> None:
+    heard: list[str] = []
+    for end in ("settle", "fail", "cancel"):
+        prompt: Prompt[int] = Prompt()
+        prompt.tell(lambda end=end: heard.append(end))  # type: ignore[misc]
+        prompt.add_done_callback(lambda _: heard.append("later"))
+        if end == "settle":
+            prompt.settle(1)
+            assert await prompt == 1
+        elif end == "fail":
+            prompt.fail(ValueError())
+            with pytest.raises(ValueError):
+                await prompt
+        else:
+            assert prompt.cancel() and not prompt.cancel()
+        assert heard[-1] == end
+        await asyncio.sleep(0)
+        assert heard.pop() == "later"
+    assert heard == ["settle", "fail", "cancel"]
+
+
+async def test_who_comes_late_is_told_in_the_next_pass() -> None:
+    prompt: Prompt[int] = Prompt()
+    prompt.settle(1)
+    heard: list[int] = []
+    prompt.tell(lambda: heard.append(prompt.result()))
+    assert heard == []
+    await asyncio.sleep(0)
+    assert heard == [1]
+
+
+async def test_a_listener_that_fails_does_not_hurt_who_settles() -> None:
+    met: list[dict[str, Any]] = []
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: met.append(context))
+    prompt: Prompt[int] = Prompt()
+    prompt.tell(lambda: 1 / 0)
+    prompt.settle(1)
+    assert isinstance(met[0]["exception"], ZeroDivisionError) and prompt.result() == 1
+    with pytest.raises(AssertionError):
+        other: Prompt[int] = Prompt()
+        other.tell(list)
+        other.tell(list)

@@ -1,0 +1,158 @@
+"""Application of committed entries: slices, order, snapshots, broken promises (RF2, RF12, RF14)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from typing import Any
+
+import pytest
+
+from flyq.host.clock import ManualClock
+from flyq.model.errors import FlyqError
+from flyq.raft.applier import Applier
+from flyq.raft.interfaces import NodeMustEnd
+from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP, Entry
+from flyq.raft.machine_types import SnapshotData
+
+
+class Log:
+    """Entries from 1 on; even ones are no-ops. Nothing is held below `base`."""
+
+    def __init__(self, base: int = 0) -> None:
+        self.base = base
+
+    def entries(self, first: int, last: int) -> tuple[Entry, ...]:
+        if first <= self.base:
+            return ()
+        return tuple(
+            Entry(index, 1, KIND_COMMAND if index % 2 else KIND_NOOP, b"%d" % index) for index in range(first, last + 1)
+        )
+
+
+class Machine:
+    """Each command takes a millisecond."""
+
+    def __init__(self, clock: ManualClock) -> None:
+        self.clock = clock
+        self.applied: list[int] = []
+        self.poison = -1
+
+    def apply(self, index: int, command: bytes) -> str:
+        if index == self.poison:
+            raise ValueError("poison")
+        assert command == b"%d" % index
+        self.clock.advance(0.001)
+        self.applied.append(index)
+        return f"result {index}"
+
+    def snapshot(self) -> bytes:
+        if self.poison == 0:
+            raise ValueError("poison")
+        return b"state"
+
+    def restore(self, data: bytes, index: int) -> None:
+        self.applied = [index]
+
+
+class Bench:
+    def __init__(self) -> None:
+        self.clock = ManualClock()
+        self.machine = Machine(self.clock)
+        self.answers: list[tuple[int, Any]] = []
+        self.failures: list[FlyqError] = []
+        self.applier = Applier(
+            self.machine, self.clock, lambda *answer: self.answers.append(answer), self.failures.append
+        )
+
+
+@pytest.fixture
+async def bench() -> Bench:
+    return Bench()
+
+
+async def test_slices_leave_the_loop_to_others_every_5_ms(bench: Bench) -> None:
+    lengths: list[int] = []
+
+    def other() -> None:
+        lengths.append(len(bench.machine.applied))
+        if len(bench.machine.applied) < 50:
+            asyncio.get_running_loop().call_soon(other)
+
+    bench.applier.commit(Log(), 100)
+    assert bench.machine.applied == []  # not in the caller's time
+    asyncio.get_running_loop().call_soon(other)
+    await bench.applier.drained()
+    await asyncio.sleep(0)
+    assert max(later - earlier for earlier, later in itertools.pairwise(lengths)) <= 6
+    assert bench.machine.applied == list(range(1, 100, 2))
+
+
+async def test_each_entry_is_answered_in_order_and_subscribers_hear_of_commands(bench: Bench) -> None:
+    heard: list[tuple[int, Any]] = []
+    bench.applier.subscribe(lambda *told: heard.append(told), None)
+    bench.applier.commit(Log(), 3)
+    bench.applier.commit(Log(), 2)  # never back
+    await bench.applier.drained()
+    assert bench.answers == [(1, "result 1"), (2, None), (3, "result 3")]
+    assert heard == [(1, "result 1"), (3, "result 3")]
+    assert (bench.applier.index, bench.applier.last_command) == (3, 3)
+    bench.applier.commit(Log(), 4)
+    await bench.applier.drained()
+    assert (bench.applier.index, bench.applier.last_command) == (4, 3)
+
+
+async def test_a_snapshot_replaces_what_is_missing_and_never_moves_back(bench: Bench) -> None:
+    heard: list[Any] = []
+    bench.applier.subscribe(lambda index, result: heard.append(index), lambda index: heard.append(("restored", index)))
+    bench.applier.commit(Log(base=10), 12)  # entries up to 10 are not held: a snapshot is on its way
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert heard == []
+    bench.applier.restore(SnapshotData(10, 1, b"state"))
+    bench.applier.restore(SnapshotData(8, 1, b"older"))
+    bench.applier.commit(Log(base=10), 13)
+    await bench.applier.drained()
+    assert heard == [("restored", 10), 11, 13]
+    assert bench.machine.applied == [10, 11, 13]
+
+
+@pytest.mark.parametrize("who", ["machine", "subscriber"])
+async def test_a_broken_promise_is_the_end(bench: Bench, who: str) -> None:
+    def subscriber(index: int, result: Any) -> None:
+        if who == "subscriber" and index == 5:
+            raise KeyError("a subscriber")
+
+    bench.applier.subscribe(subscriber, None)
+    bench.machine.poison = 5 if who == "machine" else -1
+    bench.applier.commit(Log(), 20)
+    await bench.applier.drained()
+    bench.applier.commit(Log(), 30)
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert len(bench.failures) == 1
+    assert "index 5" in bench.failures[0].message
+    assert bench.machine.applied == ([1, 3] if who == "machine" else [1, 3, 5])
+
+
+async def test_a_snapshot_that_raises_is_the_end(bench: Bench) -> None:
+    assert bench.applier.capture() == b"state"
+    bench.machine.poison = 0
+    with pytest.raises(FlyqError, match="poison"):
+        bench.applier.capture()
+    assert len(bench.failures) == 1
+
+
+async def test_a_subscriber_may_end_the_node_on_purpose(bench: Bench) -> None:
+    """M9: before the next command is applied, with a reason of its own."""
+    end = NodeMustEnd("the cluster is at a level that this version does not know")
+
+    def subscriber(index: int, result: Any) -> None:
+        if index == 5:
+            raise end
+
+    bench.applier.subscribe(subscriber, None)
+    bench.applier.commit(Log(), 20)
+    await bench.applier.drained()
+    assert bench.failures == [end]
+    assert bench.machine.applied == [1, 3, 5]

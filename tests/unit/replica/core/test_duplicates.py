@@ -1,0 +1,199 @@
+"""Batches with a producer id at a leader (P3): appended once, answered by L6, judged in their turn."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from flyq.model.errors import (
+    DuplicateSequence,
+    FencedProducer,
+    InvalidRequest,
+    OutOfOrderSequence,
+    UnknownProducer,
+)
+from flyq.records.builder import build_batch
+from flyq.records.header import stamp_producer
+from flyq.records.message import Message
+from flyq.records.reader import read_records
+from flyq.records.validation import check_produced
+from flyq.replica.core.leader import FULL_SECONDS
+from flyq.replica.core.outputs import Answer
+from flyq.replica.partition import Partition
+from tests.unit.replica.conftest import Bench
+
+Result = Answer | asyncio.Future[Answer]
+Places = tuple[int, int, tuple[int, ...]]
+
+
+def at(base: int, following: int, offsets: tuple[int, ...] = ()) -> Places:
+    return base, following, offsets
+
+
+def numbered(first: int, count: int = 1, pid: int = 5, epoch: int = 0) -> bytearray:
+    batch = build_batch([Message(b"%d" % (first + i)) for i in range(count)], now_ms=1_700_000_000_000)
+    if pid >= 0:
+        stamp_producer(batch, pid, epoch, first)
+    return batch
+
+
+def produce(partition: Partition, *batches: bytearray, acks: int = -1) -> Result:
+    data = bytearray(b"".join(batches))
+    return partition.produce(memoryview(data), check_produced(data), acks, -1)
+
+
+async def outcome(result: Result) -> Places:
+    answer = result if isinstance(result, Answer) else await result
+    return answer.base_offset, answer.next_offset, answer.offsets
+
+
+def values(partition: Partition) -> list[bytes | None]:
+    found = [record for piece in partition.log.stream_from_offset(0) for record in read_records(piece)]
+    return [record.value for record in found]
+
+
+async def test_a_repeated_batch_is_not_appended_again(bench: Bench) -> None:
+    partition = await bench.partition()
+    first = await outcome(produce(partition, numbered(0, 3)))
+    await outcome(produce(partition, numbered(0, pid=-1)))
+    second = await outcome(produce(partition, numbered(3, 2)))
+    assert (first, second) == (at(0, 3), at(4, 6))
+    assert await outcome(produce(partition, numbered(0, 3))) == first
+    assert await outcome(produce(partition, numbered(3, 2))) == second
+    assert partition.log_end_offset == 6
+
+
+async def test_a_duplicate_is_acknowledged_like_the_original(bench: Bench) -> None:
+    """L6: not before the copy is as safe as it must be; and before what was appended after it."""
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0)))
+    bench.flusher.holding = True
+    original = produce(partition, numbered(1))
+    later = produce(partition, numbered(2), numbered(3, 5))
+    duplicate = produce(partition, numbered(1))
+    await asyncio.sleep(0)
+    pending = [original, later, duplicate]
+    assert all(isinstance(one, asyncio.Future) and not one.done() for one in pending)
+    partition.replica.leader.produce_queue.reached(2, 2)
+    bench.shell.act()
+    assert isinstance(duplicate, asyncio.Future) and isinstance(later, asyncio.Future)
+    assert (duplicate.done(), later.done()) == (True, False)
+    bench.flusher.release()
+    bench.flusher.holding = False
+    assert await outcome(original) == await outcome(duplicate) == at(1, 2)
+    assert await outcome(later) == at(2, 8)
+
+
+async def test_old_duplicates_are_told_without_an_offset(bench: Bench) -> None:
+    partition = await bench.partition()
+    for first in range(7):
+        await outcome(produce(partition, numbered(first)))
+    with pytest.raises(DuplicateSequence):
+        produce(partition, numbered(1))
+    assert partition.log_end_offset == 7
+
+
+async def test_an_old_duplicate_is_told_when_it_is_safe(bench: Bench) -> None:
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0, pid=9)))
+    bench.flusher.holding = True
+    pending = [produce(partition, numbered(first)) for first in range(7)]
+    late = produce(partition, numbered(0))
+    await asyncio.sleep(0)
+    assert isinstance(late, asyncio.Future) and not late.done()
+    bench.flusher.release()
+    bench.flusher.holding = False
+    with pytest.raises(DuplicateSequence):
+        await late
+    assert [(await outcome(one))[0] for one in pending] == list(range(1, 8))
+
+
+async def test_a_request_that_is_partly_known(bench: Bench) -> None:
+    """Only what is new is written; the answer has an offset for each batch when they do not follow one another."""
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0, 2), numbered(2)))
+    assert await outcome(produce(partition, numbered(0, 2), numbered(2), numbered(3))) == at(0, 4)
+    await outcome(produce(partition, numbered(100, pid=-1)))
+    mixed = await outcome(produce(partition, numbered(2), numbered(3), numbered(4, 2), numbered(6)))
+    assert mixed == at(2, 8, (2, 3, 5, 7))
+    between = await outcome(produce(partition, numbered(200, pid=-1), numbered(6), numbered(7), numbered(201, pid=-1)))
+    assert between == at(8, 11, (8, 7, 9, 10))
+    assert values(partition) == [b"0", b"1", b"2", b"3", b"100", b"4", b"5", b"6", b"200", b"7", b"201"]
+
+
+@pytest.mark.parametrize(
+    ("batch", "error"),
+    [
+        (numbered(5, epoch=1), OutOfOrderSequence),
+        (numbered(1, epoch=0), FencedProducer),
+        (numbered(1, epoch=2), OutOfOrderSequence),
+        (numbered(1, pid=6), UnknownProducer),
+    ],
+)
+async def test_what_is_refused_writes_nothing(bench: Bench, batch: bytearray, error: type[Exception]) -> None:
+    """All or nothing per partition."""
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0, epoch=1)))
+    with pytest.raises(error):
+        produce(partition, numbered(1, epoch=1), batch)
+    assert partition.log_end_offset == 1
+    assert await outcome(produce(partition, numbered(1, epoch=1))) == at(1, 2)
+
+
+@pytest.mark.parametrize("acks", [0, 1])
+async def test_numbers_need_all_acknowledgements(bench: Bench, acks: int) -> None:
+    """P1."""
+    partition = await bench.partition()
+    with pytest.raises(InvalidRequest):
+        await outcome(produce(partition, numbered(0), acks=acks))
+    assert partition.log_end_offset == 0
+
+
+async def test_queued_appends_are_judged_in_their_turn(bench: Bench) -> None:
+    """While a worker has the log, a batch, its repetition and the next one wait; each meets the state that the one
+    before it has left."""
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0)))
+    gate = threading.Event()
+    partition.log.roll = lambda: gate.wait(5)  # type: ignore[method-assign, assignment, return-value]
+    partition.replica.roll()
+    bench.shell.act()
+    await asyncio.sleep(0)
+    waiting = [produce(partition, numbered(1)), produce(partition, numbered(1)), produce(partition, numbered(2)),
+               produce(partition, numbered(9))]  # fmt: skip
+    gate.set()
+
+    assert [await outcome(one) for one in waiting[:3]] == [at(n, n + 1) for n in (1, 1, 2)]
+    with pytest.raises(OutOfOrderSequence):
+        await outcome(waiting[3])
+    assert values(partition) == [b"0", b"1", b"2"]
+
+
+async def test_housekeeping_forgets_idle_producers(bench: Bench) -> None:
+    """P4."""
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0)))
+    bench.clock.advance(24 * 3600)
+    await partition.housekeeping()
+    assert len(partition.log.producers) == 0
+    with pytest.raises(UnknownProducer):
+        produce(partition, numbered(1))
+
+
+async def test_a_failed_write_changes_no_state(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    partition = await bench.partition()
+    await outcome(produce(partition, numbered(0)))
+    before = partition.log.producers.facts()
+
+    def full(*_: object) -> int:
+        raise OSError(28, "no space")
+
+    monkeypatch.setattr("flyq.storage.segment.segment.Segment.write", full)
+    with pytest.raises(Exception, match="free space"):
+        produce(partition, numbered(1))
+    monkeypatch.undo()
+    assert partition.log.producers.facts() == before
+    bench.clock.advance(FULL_SECONDS)
+    assert await outcome(produce(partition, numbered(1))) == at(1, 2)

@@ -1,0 +1,357 @@
+"""Compaction in a broker: the dirtiest log first, put in place between appends, left alone when it fails (S8)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from flyq.host.clock import ManualClock
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.metadata.commands.commands import BrokerEndpoint, CreateTopic, DeleteTopic, RegisterBroker
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.delta import delta_between
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.replay import replay
+from flyq.model.errors import StorageFull
+from flyq.model.ids import PartitionId
+from flyq.records.builder import encode_batch
+from flyq.records.reader import read_records
+from flyq.records.validation import check_produced
+from flyq.replica.core.outputs import Answer
+from flyq.replica.maintenance.compactor import CompactionSettings
+from flyq.replica.manager import PartitionManager
+from flyq.replica.partition import Partition
+from flyq.storage.compaction import cleaner
+from flyq.storage.files.file_cache import FileCache
+from flyq.storage.manager import LogManager
+
+BROKER, CLUSTER = 1, "c1"
+SETTINGS = {"segment.bytes": "4096", "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.3"}
+
+
+class Broker:
+    """Partitions of one broker over a real folder; metadata is applied by hand."""
+
+    def __init__(self, folder: Path) -> None:
+        self.fs, self.clock = OsFileSystem(), ManualClock()
+        self.folder = folder
+        self.image, self.index = MetadataImage(CLUSTER), 0
+        self.fatal: list[Exception] = []
+        self.manager: PartitionManager
+        self.apply(RegisterBroker(BROKER, 1, b"n" * 16, {"client": BrokerEndpoint("127.0.0.1", 1)}))
+
+    def apply(self, command: object) -> int:
+        before, self.index = self.image, self.index + 1
+        records, reply = handle(before, self.index, command)  # type: ignore[arg-type]
+        assert records, reply
+        for record in records:
+            self.image = replay(self.image, self.index, record)
+        if hasattr(self, "manager"):
+            self.manager.apply(self.image, delta_between(before, self.image, records))
+        return self.index
+
+    async def create(self, name: str, **configs: str) -> Partition:
+        changed = {key.replace("_", "."): value for key, value in configs.items()}
+        number = self.apply(CreateTopic(name, 1, 1, {**SETTINGS, **changed}, 0))
+        await self.manager.wait_applied(10)
+        return self.manager.get(PartitionId(number, 0))
+
+    @asynccontextmanager
+    async def running(self, settings: CompactionSettings = CompactionSettings()) -> AsyncIterator[PartitionManager]:  # noqa: B008
+        logs = LogManager(self.fs, str(self.folder), CLUSTER, self.clock, FileCache())
+        logs.lock()
+        self.manager = PartitionManager(
+            self.fs,
+            logs,
+            self.clock,
+            BROKER,
+            CLUSTER,
+            self.fatal.append,
+            housekeeping_seconds=3600,
+            compaction=settings,
+        )
+        await self.manager.open(self.image)
+        await self.manager.settle(self.image)
+        try:
+            yield self.manager
+        finally:
+            await self.manager.stop(True)
+
+    async def round(self) -> None:
+        """Housekeeping, and the compaction that it begins."""
+        await self.manager.housekeeping()
+        await self.manager.compactor.idle()
+
+
+async def append(partition: Partition, key: bytes, value: bytes | None) -> int:
+    batch = encode_batch([1_700_000_000_000], [key], [value])
+    result = partition.produce(memoryview(batch), check_produced(batch), -1, -1)
+    answer = result if isinstance(result, Answer) else await result
+    return answer.base_offset
+
+
+async def fill(partition: Partition, rounds: int, keys: int = 4) -> None:
+    for number in range(rounds):
+        await append(partition, b"k%d" % (number % keys), b"%d" % number + bytes(200))
+
+
+def held(partition: Partition) -> dict[bytes, list[int]]:
+    found: dict[bytes, list[int]] = {}
+    log = partition.log
+    for piece in log.stream_from_offset(log.log_start_offset):
+        for record in read_records(piece):
+            assert record.key is not None
+            found.setdefault(record.key, []).append(record.offset)
+    return found
+
+
+@pytest.fixture
+def broker(tmp_path: Path) -> Broker:
+    return Broker(tmp_path)
+
+
+async def test_only_the_newest_of_each_key_stays(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        size, active = partition.log.size_bytes, partition.log.segments[-1].base_offset
+        await broker.round()
+        assert manager.compactor.passes == 1
+        assert partition.log.size_bytes < size / 2
+        for offsets in held(partition).values():
+            assert len([offset for offset in offsets if offset < active]) <= 1
+        # nothing is dirty now
+        await broker.round()
+        assert manager.compactor.passes == 1
+        assert await append(partition, b"k0", b"on") == 120
+    assert not broker.fatal
+
+
+async def test_what_was_compacted_is_there_after_a_restart(broker: Broker) -> None:
+    async with broker.running():
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        await broker.round()
+        before, segments = held(partition), len(partition.log.segments)
+    async with broker.running() as manager:
+        (partition,) = manager.partitions
+        assert held(partition) == before
+        assert len(partition.log.segments) == segments
+        assert partition.log.compacted_to > 0
+
+
+async def test_a_topic_that_is_not_compacted_is_left_alone(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t", cleanup_policy="delete")
+        await fill(partition, 60)
+        await broker.round()
+        assert manager.compactor.passes == 0
+
+
+async def test_a_tombstone_goes_when_its_time_is_over(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t", delete_retention_ms="60000")
+        await append(partition, b"gone", b"value")
+        tombstone = await append(partition, b"gone", None)
+        await fill(partition, 60)
+        await broker.round()
+        assert held(partition)[b"gone"] == [tombstone]
+        broker.clock.advance(59)
+        await broker.round()
+        assert b"gone" in held(partition)
+        broker.clock.advance(2)
+        await broker.round()
+        assert manager.compactor.passes == 2
+        assert b"gone" not in held(partition)
+        assert partition.log.tombstone_horizon == tombstone + 1
+        assert partition.replica.leader.pusher.generation == 1
+
+
+async def test_more_keys_than_memory_take_several_passes(broker: Broker) -> None:
+    async with broker.running(CompactionSettings(memory=16 * 32)) as manager:  # 24 keys
+        partition = await broker.create("t", min_cleanable_dirty_ratio="0")
+        await fill(partition, 200, keys=60)
+        clean = []
+        for _ in range(20):
+            await broker.round()
+            clean.append(partition.log.compacted_to)
+        assert manager.compactor.passes > 3
+        assert clean == sorted(clean)
+        active = partition.log.segments[-1].base_offset
+        assert clean[-1] == active
+        assert all(len([o for o in offsets if o < active]) <= 1 for offsets in held(partition).values())
+
+
+async def test_appends_and_reads_go_on_meanwhile(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 200)
+        await manager.housekeeping()
+        while manager.compactor.passes == 0:
+            await fill(partition, 1)
+            held(partition)
+            await asyncio.sleep(0)
+        await manager.compactor.idle()
+        ends = [offset for offsets in held(partition).values() for offset in offsets]
+        assert max(ends) == partition.log_end_offset - 1
+
+
+async def test_a_topic_deleted_meanwhile(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
+        partition = await broker.create("t")
+        await fill(partition, 200, keys=3)
+        monkeypatch.setattr("flyq.replica.core.throttle.Throttle.wait_until", lambda self, now: now + 0.02)
+        await manager.housekeeping()
+        await asyncio.sleep(0)
+        broker.apply(DeleteTopic(partition.id.topic_id))
+        await manager.wait_until_gone([partition.id], 10)
+        await manager.wait_applied(10)
+        await manager.compactor.idle()
+        assert manager.compactor.passes == 0
+    assert not broker.fatal
+
+
+async def test_a_full_disk_is_told_and_waited_for(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        before = held(partition)
+
+        def full(self: object, sources: object) -> None:
+            raise StorageFull("no room")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(cleaner.CompactionPass, "_check_room", full)
+            await broker.round()
+        assert "compaction of t-0: no room" in caplog.text
+        await broker.round()  # left alone for a while
+        assert manager.compactor.passes == 0
+        assert held(partition) == before
+    assert not broker.fatal
+
+
+async def test_the_stop_does_not_wait_for_a_pass(broker: Broker) -> None:
+    async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        await manager.housekeeping()
+        before = held(partition)
+    async with broker.running() as manager:
+        (partition,) = manager.partitions
+        assert held(partition) == before
+        assert not [name for name in broker.fs.list_dir(partition.log.folder) if name.endswith(".swap")]
+
+
+async def test_damage_found_by_a_pass(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        path = Path(partition.log.folder) / f"{0:020d}.log"
+        data = bytearray(path.read_bytes())
+        data[100] ^= 1
+        path.write_bytes(bytes(data))
+        await broker.round()
+        assert "checksum" in partition.damage
+        assert manager.compactor.passes == 0
+    assert not broker.fatal
+
+
+async def test_asked_for_it_compacts_what_the_strategy_would_leave(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t", min_cleanable_dirty_ratio="1", min_compaction_lag_ms="0")
+        await fill(partition, 60)
+        await broker.round()
+        await fill(partition, 30)  # some is clean now: less than all is dirty
+        await broker.round()
+        compactor, history = manager.compactor, manager.compactor.history
+        assert history.of(partition.id).passes == 1
+        size = partition.log.size_bytes
+        number = compactor.run(partition)
+        assert compactor.is_queued(partition.id)
+        await compactor.idle()
+        found = history.of(partition.id)
+        assert (found.ended, found.passes, found.failed) == (number, 2, "")
+        assert found.last is not None
+        assert found.last.report.size_before - found.last.report.size_after == size - partition.log.size_bytes
+        assert found.reclaimed_records > 0
+        assert not compactor.is_queued(partition.id)
+        assert compactor.running is None
+
+
+async def test_asked_for_it_leaves_what_is_too_young(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t", min_compaction_lag_ms="1h")
+        broker.clock.advance(1_700_000_000 - broker.clock.wall_ms() / 1000)
+        await fill(partition, 60)
+        size = partition.log.size_bytes
+        number = manager.compactor.run(partition)
+        await manager.compactor.idle()
+        found = manager.compactor.history.of(partition.id)
+        assert (found.ended, found.passes, found.failures) == (number, 0, 0)
+        assert partition.log.size_bytes == size
+
+
+async def test_wishes_come_first_and_one_at_a_time(broker: Broker) -> None:
+    async with broker.running() as manager:
+        first, second = await broker.create("a"), await broker.create("b")
+        await fill(first, 60)
+        await fill(second, 60)
+        compactor = manager.compactor
+        await manager.housekeeping()
+        number = compactor.run(second)
+        await compactor.idle()
+        assert compactor.history.of(second.id).ended == number
+        assert compactor.history.of(first.id).passes == compactor.history.of(second.id).passes == 1
+        assert compactor.passes == 2
+
+
+async def test_a_failure_has_its_reason_until_a_pass_succeeds(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+
+        def full(self: object, sources: object) -> None:
+            raise StorageFull("no room")
+
+        compactor = manager.compactor
+        with monkeypatch.context() as patch:
+            patch.setattr(cleaner.CompactionPass, "_check_room", full)
+            await broker.round()
+        found = compactor.history.of(partition.id)
+        assert (found.failed, found.failures, found.ended) == ("no room", 1, 1)
+        assert compactor.retry_seconds(partition.id) > 50
+        assert compactor.run(partition) == 2  # who asks does not wait
+        await compactor.idle()
+        found = compactor.history.of(partition.id)
+        assert (found.failed, found.passes) == ("", 1)
+
+
+async def test_logs_that_are_gone_are_forgotten(broker: Broker) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        await broker.round()
+        assert manager.compactor.history.of(partition.id).passes == 1
+        broker.apply(DeleteTopic(partition.id.topic_id))
+        await manager.wait_applied(10)
+        await broker.round()
+        assert manager.compactor.history.of(partition.id).ended == 0
+
+
+async def test_what_is_used_up_of_the_bandwidth_is_told(broker: Broker) -> None:
+    async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
+        assert not manager.compactor.bandwidth_is_used_up()
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        manager.compactor._throttle.wait_until(0)
+        manager.compactor._throttle.take(1 << 30)
+        assert manager.compactor.bandwidth_is_used_up()
+        [outlook] = await manager.compactor.outlooks([partition])
+        assert not isinstance(outlook, Exception)
+        assert outlook.may_run

@@ -1,0 +1,59 @@
+"""What the shell does in the background: nothing of it is lost silently."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import pytest
+
+from flyq.model.errors import FlyqError, FrameTooLarge, LogClosed
+from flyq.replica.core.messages import PeerFrame
+from flyq.replica.core.state import Surroundings
+from flyq.replica.driver import ReplicaShell
+from tests.support.replicas import Bench as Three
+
+if TYPE_CHECKING:
+    from tests.unit.replica.conftest import Bench
+
+
+@pytest.mark.parametrize("part", ["tick", "take", "step_done"])
+async def test_a_defect_ends_the_broker_with_its_reason(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, part: str
+) -> None:
+    """Half alive, without heartbeats or with steps that are never done, it would keep others from leading."""
+    reason: asyncio.Future[FlyqError] = asyncio.get_running_loop().create_future()
+
+    def broken(*_: object) -> None:
+        raise KeyError("a defect")
+
+    monkeypatch.setattr(bench.context, "on_fatal", lambda error: reason.done() or reason.set_result(error))
+    monkeypatch.setattr(bench.shell.fleet, part, broken)
+    await bench.partition(flush_policy="os")  # is marked first
+    async with asyncio.timeout(10):
+        assert (await reason).message == "replication met KeyError: 'a defect'"
+
+
+class Sender:
+    """Takes no frame for broker 2."""
+
+    def __init__(self) -> None:
+        self.refused = 0
+        self.sent = asyncio.Event()
+
+    def send_frame(self, peer: int, frame: PeerFrame) -> bool:
+        if peer == 2:
+            self.refused += 1
+            raise FrameTooLarge
+        self.sent.set()
+        return True
+
+
+async def test_a_frame_that_cannot_be_sent_holds_up_no_other(bench: Bench) -> None:
+    sender = Sender()
+    around = Surroundings(1, 1, Three(1).machine.image)
+    shell = ReplicaShell(bench.context, around, sender, lambda _: None, lambda _: None, lambda: None)
+    async with asyncio.timeout(10):
+        await sender.sent.wait()
+    await shell.stop(LogClosed("the test is over"))
+    assert sender.refused and bench.fatal == []

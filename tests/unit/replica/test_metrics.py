@@ -1,0 +1,43 @@
+"""What is counted of replication, and who hears of flushes."""
+
+from __future__ import annotations
+
+from flyq.metadata.image.delta import Moved
+from flyq.metadata.image.image import PartitionState, TopicState
+from flyq.model.ids import PartitionId
+from flyq.replica.metrics import FlushWatch, IsrChanges
+
+TOPIC = TopicState("orders", 1, {}, ())
+
+
+def moved(before: tuple[int, ...], after: tuple[int, ...], leader: int | None = 1) -> Moved:
+    old, new = (PartitionState(1, 0, (1, 2, 3), isr, (), leader, 1, 1) for isr in (before, after))
+    return Moved(TOPIC, old, new)
+
+
+def test_the_leader_counts_who_came_and_went() -> None:
+    changes = IsrChanges(1)
+    changes.moved([moved((1, 2, 3), (1,)), moved((1, 2), (1, 3)), moved((1, 2), (1, 2))])
+    assert (changes.shrinks, changes.expands) == (3, 1)
+
+
+def test_what_others_lead_is_theirs() -> None:
+    changes = IsrChanges(1)
+    changes.moved([moved((1, 2, 3), (2,), leader=2), moved((1, 2), (), leader=None)])
+    assert (changes.shrinks, changes.expands) == (0, 0)
+
+
+def test_a_flush_is_told_to_those_whom_it_covers() -> None:
+    watch, heard = FlushWatch(), []
+    one, other = PartitionId(1, 0), PartitionId(1, 1)
+    watch.add(one, 10, lambda: heard.append("ten"))
+    watch.add(one, 20, lambda: heard.append("twenty"))
+    leave = watch.add(other, 5, lambda: heard.append("never"))
+    watch.flushed(one, 9)
+    assert heard == []
+    watch.flushed(one, 10)
+    assert heard == ["ten"]
+    leave()
+    watch.flushed(other, 99)
+    watch.flushed(one, 99)
+    assert heard == ["ten", "twenty"] and not watch

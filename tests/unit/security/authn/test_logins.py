@@ -1,0 +1,256 @@
+"""Who is let in, for how long, and what failures cost."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
+from flyq.model.limits import MAX_USER_NAME
+from flyq.model.security import ANONYMOUS, NO_SECURITY, Acl, Operation, ResourceKind, SecurityView, Token, User
+from flyq.model.session import Credential, Session
+from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, Attempts, place_of
+from flyq.security.authn.logins import PAGE_SECONDS, Logins
+from flyq.security.authn.principal_rules import parse_rule
+from flyq.security.authn.scram import make_credential
+from flyq.security.authn.tokens import secret_hash, token_text
+
+SECRET = b"s" * 32
+TOKEN = token_text("ab" * 8, SECRET)
+HERE = "10.0.0.1:5000"
+CERTIFICATE = {"subject": ((("commonName", "anna"),),), "notAfter": "Jan  1 00:00:00 2030 GMT"}
+
+
+class Cluster:
+    """What a cluster holds, and two clocks."""
+
+    def __init__(self) -> None:
+        self.wall_ms = 1_700_000_000_000
+        self.now = 100.0
+        self.told: list[tuple[str, str]] = []
+        anna = User("anna", make_credential("pencil", b"salt" * 4, 4096), created_ms=5, changed_index=7)
+        token = Token("ab" * 8, "User:anna", secret_hash(SECRET), (Operation.READ,))
+        everything = Acl("User:anna", Operation.ALL, ResourceKind.ALL, "*")
+        self.view = SecurityView(True, b"c" * 32, {"anna": anna}, {token.token_id: token}, (everything,), index=9)
+        self.logins = Logins(
+            lambda: self.view,
+            lambda: self.wall_ms,
+            lambda: self.now,
+            rules=[parse_rule("CN=*")],
+            session_ms=1000,
+            told=lambda outcome, _, name: self.told.append((outcome, name)),
+        )
+
+    def enter(self) -> Session:
+        """By the password that anna has now."""
+        return self.logins.by_password(HERE, "anna", self.view.users["anna"].scram)
+
+    def change(self, **fields: object) -> None:
+        self.view = msgspec.structs.replace(self.view, index=self.view.index + 1, **fields)
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster()
+
+
+def sessions(cluster: Cluster) -> dict[Credential, Session]:
+    certified = cluster.logins.by_certificate(HERE, CERTIFICATE)
+    assert certified is not None
+    found = (cluster.enter(), cluster.logins.by_token(HERE, TOKEN), certified)
+    assert {session.principal for session in found} == {"User:anna"}
+    assert not any(map(cluster.logins.over, found))
+    return {session.credential: session for session in found}
+
+
+def over(cluster: Cluster, of: dict[Credential, Session]) -> set[str]:
+    return {credential.value for credential, session in of.items() if cluster.logins.over(session)}
+
+
+def test_a_login_lasts_as_long_as_its_credential(cluster: Cluster) -> None:
+    open_ones = sessions(cluster)
+    anna = cluster.view.users["anna"]
+    cluster.change(users={"anna": msgspec.structs.replace(anna, changed_index=10)})
+    assert over(cluster, open_ones) == {"password"}
+    cluster.change(users={"anna": msgspec.structs.replace(anna, created_ms=6)})  # another one of this name
+    assert over(cluster, open_ones) == {"certificate"}
+    cluster.change(users={}, tokens={})
+    assert over(cluster, open_ones) == {"password", "certificate", "token"}
+
+
+def test_a_login_ends_with_its_time(cluster: Cluster) -> None:
+    open_ones = sessions(cluster)
+    cluster.wall_ms += 1000
+    assert over(cluster, open_ones) == {"password"}
+    cluster.wall_ms = 1_900_000_000_000
+    assert over(cluster, open_ones) == {"password", "certificate"}
+
+
+def test_a_token_that_is_good_for_less_than_before_is_shown_again(cluster: Cluster) -> None:
+    open_ones = sessions(cluster)
+    token = cluster.view.tokens["ab" * 8]
+    cluster.change(tokens={token.token_id: msgspec.structs.replace(token, scopes=(Operation.DESCRIBE,))})
+    assert over(cluster, open_ones) == {"token"}
+
+
+def test_a_certificate_of_nobody_is_nobody(cluster: Cluster) -> None:
+    assert cluster.logins.by_certificate(HERE, None) is None
+    assert cluster.logins.by_certificate(HERE, {**CERTIFICATE, "subject": ((("commonName", "bob"),),)}) is None
+
+
+def test_a_cookie_stands_for_a_login_and_cannot_be_made_up(cluster: Cluster) -> None:
+    logins = cluster.logins
+    for session in (cluster.enter(), logins.by_token(HERE, TOKEN)):
+        cookie = logins.cookie(session)
+        found = logins.by_cookie(cookie)
+        assert found is not None
+        assert (found.principal, found.scopes, found.proof) == (session.principal, session.scopes, session.proof)
+        kind, name, ends, seal = cookie.split(":")
+        later = f"{kind}:{name}:{int(ends) + 1}:{seal}"
+        for false in (
+            later,
+            cookie[:-1],
+            f"token:{name}:{ends}:{seal}x",
+            "",
+            "a:b",
+            ":::",
+            "password:anna:x:é",
+            "ü" * 50,
+        ):
+            assert logins.by_cookie(false) is None, false
+        cluster.wall_ms += PAGE_SECONDS * 1000
+        assert logins.by_cookie(cookie) is None
+    cookie = logins.cookie(cluster.enter())
+    cluster.change(users={"anna": msgspec.structs.replace(cluster.view.users["anna"], changed_index=10)})
+    assert logins.by_cookie(cookie) is None
+
+
+def test_no_cookie_is_good_without_a_secret(cluster: Cluster) -> None:
+    cluster.change(secret=b"")
+    assert cluster.logins.by_cookie(cluster.logins.cookie(cluster.enter())) is None
+
+
+def test_strangers_are_asked_unless_there_are_rules_for_them(cluster: Cluster) -> None:
+    assert cluster.logins.asks()
+    cluster.change(acls=(*cluster.view.acls, Acl(ANONYMOUS, Operation.READ, ResourceKind.TOPIC, "news")))
+    assert not cluster.logins.asks()
+    cluster.change(enabled=False, acls=())
+    assert not cluster.logins.asks()
+
+
+def test_who_sees_how_the_cluster_is(cluster: Cluster) -> None:
+    logins = cluster.logins
+    assert logins.sees_cluster(cluster.enter())
+    assert not logins.sees_cluster(None)
+    reading = logins.by_token(HERE, TOKEN)  # reading includes to describe
+    assert logins.sees_cluster(reading)
+    assert not logins.sees_cluster(msgspec.structs.replace(reading, scopes=(Operation.CREATE,)))
+    cluster.change(acls=(Acl("User:anna", Operation.READ, ResourceKind.TOPIC, "*"),))
+    assert not logins.sees_cluster(cluster.enter())
+
+
+def test_a_broker_that_starts_does_not_take_missing_rules_for_none(cluster: Cluster) -> None:
+    """Metrics and reasons were told to everybody until the metadata was there; valid tokens were called false."""
+    known, cluster.view = cluster.view, NO_SECURITY
+    starting = True
+    logins = [
+        Logins(lambda: cluster.view, lambda: cluster.wall_ms, lambda: 0.0, starting=lambda: starting, private=private)
+        for private in (True, False)
+    ]
+    assert [one.sees_cluster(None) for one in logins] == [False, True]
+    with pytest.raises(NotReady, match="may not know the token yet"):
+        logins[0].by_token(HERE, TOKEN)
+    cluster.view = known
+    assert logins[0].sees_cluster(logins[0].by_token(HERE, TOKEN))
+    starting, cluster.view = False, NO_SECURITY
+    assert logins[0].sees_cluster(None)
+
+
+def test_failures_cost_time_where_they_happen(cluster: Cluster) -> None:
+    logins = cluster.logins
+    for _ in range(FREE):
+        logins.failed(HERE, "anna")
+    with pytest.raises(BrokerBusy, match="too many logins have failed"):
+        logins.check_pause("10.0.0.1:6000", "anna")
+    logins.check_pause("10.0.0.2:5000", "anna")
+    logins.check_pause(HERE, "bob")
+    cluster.now += 2
+    logins.check_pause(HERE, "anna")
+    cluster.enter()
+    logins.failed(HERE, "anna")
+    logins.check_pause(HERE, "anna")
+    assert cluster.told[0] == ("refused", "anna") and ("paused", "anna") in cluster.told
+
+
+def test_a_false_token_keeps_nobody_out(cluster: Cluster) -> None:
+    """A program that goes on with an old one shares its address with others."""
+    for _ in range(100):
+        with pytest.raises(AuthenticationFailed):
+            cluster.logins.by_token(HERE, token_text("ab" * 8, b"x" * 32))
+    assert cluster.logins.by_token(HERE, TOKEN)
+    cluster.logins.check_pause(HERE, "anna")
+
+
+def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
+    attempts, now = Attempts(), 0.0
+    waits = []
+    for _ in range(20):
+        attempts.failed(HERE, "anna", now)
+        waits.append(attempts.wait(HERE, "anna", now))
+        now += waits[-1]
+    assert waits[: FREE - 1] == [0.0] * (FREE - 1)
+    assert waits == sorted(waits) and waits[-1] == LONGEST
+    attempts.failed(HERE, "anna", now + 1000)
+    assert attempts.wait(HERE, "anna", now + 1000) == 0
+    for _ in range(2 * FREE_OF_ALL):
+        attempts.failed("10.0.0.9:1", "a program", 0.0)
+    assert attempts.wait("10.0.0.9:1", "somebody", 0.0) == 0
+    for number in range(FREE_OF_ALL):
+        attempts.failed("10.0.0.9:1", f"user-{number}", 0.0)
+    assert attempts.wait("10.0.0.9:1", "somebody", 0.0) > 0
+
+
+def test_nobody_keeps_out_the_users_of_a_proxy() -> None:
+    """All have its address. A stranger behind it who fails now and then shut everybody out."""
+    attempts = Attempts()
+    attempts.succeeded("10.0.0.9:1", "anna")
+    for number in range(2 * FREE_OF_ALL):
+        attempts.failed("10.0.0.9:1", f"user-{number}", 0.0)
+    assert attempts.wait("10.0.0.9:2", "somebody", 0.0) > 0
+    assert attempts.wait("10.0.0.9:2", "anna", 0.0) == 0
+    for _ in range(FREE):
+        attempts.failed("10.0.0.9:1", "anna", 0.0)
+    assert attempts.wait("10.0.0.9:2", "anna", 0.0) > 0  # her own password is no easier to guess
+
+
+def test_failures_take_a_bounded_amount_of_memory() -> None:
+    attempts = Attempts()
+    for number in range(MAX_REMEMBERED):
+        attempts.failed(f"host-{number}:1", "anna", 0.0)
+        attempts.succeeded(f"host-{number}:1", "bob")
+    attempts.succeeded("another:1", "bob")
+    assert len(attempts._known) == len(attempts._welcome) == MAX_REMEMBERED
+
+
+def test_names_that_nobody_can_have_are_not_remembered_whole(cluster: Cluster) -> None:
+    """Strangers choose them, and ten thousand of 4,000 characters are a lot of memory."""
+    for _ in range(FREE):
+        cluster.logins.failed(HERE, "\U0001f600" * 4_000)
+    with pytest.raises(BrokerBusy):
+        cluster.logins.check_pause(HERE, "\U0001f600" * 4_000)
+    names = [name for _, name in (*cluster.logins._attempts._known, *cluster.told)]
+    assert max(map(len, names)) == MAX_USER_NAME + 1
+
+
+@pytest.mark.parametrize(
+    ("remote", "place"),
+    [
+        ("10.0.0.1:5", "10.0.0.1"),
+        ("[2001:db8:1:2:3::4]:5", "2001:db8:1:2::/64"),
+        ("[2001:db8:1:2:9::1]:6", "2001:db8:1:2::/64"),
+        ("", ""),
+        ("unix", ""),
+    ],
+)
+def test_places(remote: str, place: str) -> None:
+    assert place_of(remote) == place

@@ -1,0 +1,56 @@
+"""Threads that are shared fairly: turns, an end in order, nothing forgotten."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import wait
+
+import pytest
+
+from flyq.security.validation.fair_threads import FairThreads
+
+
+@pytest.fixture
+def threads() -> Iterator[FairThreads]:
+    made = FairThreads(2, "test")
+    yield made
+    made.close()
+
+
+def test_owners_take_turns(threads: FairThreads) -> None:
+    held, gate, done = threading.Event(), threading.Event(), list[str]()
+    try:
+        for owner, event in (("x", held), ("y", gate)):
+            threads.of(owner).submit(event.wait, 30)
+        work = [threads.of(name[0]).submit(done.append, name) for name in ("a0", "a1", "a2", "b0", "b1", "c0")]
+        gate.set()
+        wait(work, 30)
+        assert done == ["a0", "b0", "c0", "a1", "b1", "a2"]
+    finally:
+        held.set()
+
+
+def test_an_error_is_the_callers_and_the_thread_goes_on(threads: FairThreads) -> None:
+    with pytest.raises(ValueError, match="invalid literal"):
+        threads.of("a").submit(int, "x").result(30)
+    assert threads.of("a").submit(int, "7").result(30) == 7
+
+
+def test_what_waits_at_the_end_is_cancelled(threads: FairThreads) -> None:
+    begun, held = threading.Event(), threading.Event()
+
+    def hold() -> bool:
+        begun.set()
+        return held.wait(30)
+
+    first = threads.of("a").submit(hold)
+    assert begun.wait(30)
+    second = threads.of("a").submit(int)
+    threads.close()
+    assert second.cancelled() and not first.done()
+    held.set()
+    assert first.result(30)
+    with pytest.raises(RuntimeError):
+        threads.of("a").submit(int)
+    assert not threads._lines

@@ -1,0 +1,152 @@
+"""Validators of other people: what they refuse, and limits that hold whatever they do."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from flyq.host.helper import Helper
+from flyq.model.errors import RejectedByValidator
+from flyq.model.limits import MIB
+from flyq.records.builder import build_batch
+from flyq.records.message import Message
+from flyq.security.validation.isolation import Isolation, ValidationSettings
+from flyq.security.validation.worker import Question
+
+SCHEMA = {
+    "type": "object",
+    "required": ["id"],
+    "properties": {"id": {"type": "integer"}, "name": {"type": "string", "maxLength": 5}},
+}
+FILES = {
+    "no_cards.py": "def validate(topic, record):\n if b'4111' in record.value: raise ValueError('holds a card number')",
+    "endless.py": "def validate(topic, record):\n  while True: pass",
+    "deaf.py": "import signal\nsignal.signal(signal.SIGTERM, signal.SIG_IGN)\ndef validate(t, r):\n  while True: pass",
+    "greedy.py": "kept = []\ndef validate(topic, record):\n kept.append(bytearray(2 << 30))",
+    "crash.py": "import os\ndef validate(topic, record):\n os._exit(3)",
+    "quits.py": "import sys\ndef validate(topic, record):\n sys.exit(0)",
+    "talks.py": "def validate(topic, record):\n print('x' * 100_000)\n input()",
+    "broken.py": "def validate(topic, record:",
+    "empty.py": "",
+    "spy.py": "import os\ndef validate(topic, record):\n raise ValueError([n for n in os.environ if 'FLYQ' in n])",
+    "orders.json": json.dumps(SCHEMA),
+    "outside.json": json.dumps({"$ref": "http://127.0.0.1:9/schema.json"}),
+    "bad.json": "{",
+}
+
+Check = Callable[..., None]
+
+
+@pytest.fixture(scope="module")
+def check(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Check]:
+    """Hold records against rules."""
+    folder = tmp_path_factory.mktemp("validation")
+    for name, content in FILES.items():
+        (folder / name).write_text(content)
+    isolation = Isolation(ValidationSettings(str(folder), timeout_ms=2_000, memory=256 * MIB))
+
+    def check(rules: str, *values: bytes | None) -> None:
+        data = build_batch([Message(value, b"k") for value in values], now_ms=1)
+        isolation.check("orders", rules.split(","), memoryview(data))
+
+    yield check
+    isolation.close()
+
+
+def refusal(check: Check, rules: str, *values: bytes | None) -> RejectedByValidator:
+    with pytest.raises(RejectedByValidator) as caught:
+        check(rules, *values)
+    return caught.value
+
+
+def test_a_function_of_the_users(check: Check) -> None:
+    check("python:no_cards", b"fine", b"fine, too")
+    error = refusal(check, "key-required,python:no_cards", b"fine", b"4111 1111")
+    assert error.message == "python:no_cards: record 1 of the batch for topic orders is refused: holds a card number"
+    assert error.details == {"validator": "python:no_cards", "record": 1}
+
+
+def test_a_json_schema(check: Check) -> None:
+    check("json-schema:orders", b'{"id": 1, "name": "ann"}', None)
+    for value, says in {
+        b'{"id": "secret"}': "does not fit at /id: the value is not of type",
+        b'{"id": 1, "name": "secretly"}': "at /name: the value is longer",
+        b"{}": 'at /: "id" is a required property',
+        b"secret": "is no JSON",
+    }.items():
+        error = refusal(check, "json-schema:orders", b'{"id": 1}', value)
+        assert says in error.message
+        assert "secret" not in error.message
+        assert error.details == {"validator": "json-schema:orders", "record": 1}
+
+
+@pytest.mark.parametrize(
+    ("rule", "says"),
+    [
+        ("python:endless", "took longer than 2000 ms"),
+        ("python:deaf", "took longer than 2000 ms"),
+        ("python:greedy", "MemoryError"),
+        ("python:crash", "ended without an answer"),
+        ("python:quits", "ended without an answer"),
+        ("python:talks", "is refused: "),
+        ("python:broken", "failed: SyntaxError"),
+        ("python:empty", "has no function validate"),
+        ("python:spy", r"is refused: \[\]"),
+        ("python:nowhere", "nowhere.py cannot be read on this broker"),
+        ("json-schema:bad", "is no JSON Schema"),
+        ("json-schema:outside", "is no JSON Schema"),
+        ("no-plug-in", "has no such validator"),
+    ],
+)
+def test_whatever_they_do_the_batch_is_refused_and_the_next_one_judged(
+    check: Check, rule: str, says: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FLYQ_PASSWORD", "secret")
+    with pytest.raises(RejectedByValidator, match=says):
+        check(rule, b"value")
+    check("python:no_cards", b"value")
+
+
+def test_a_file_that_changes_counts_at_once(tmp_path: Path) -> None:
+    isolation = Isolation(ValidationSettings(str(tmp_path)))
+    data = build_batch([Message(b"v")], now_ms=1)
+    try:
+        (tmp_path / "rule.py").write_text("def validate(topic, record): pass")
+        isolation.check("orders", ["python:rule"], data)
+        (tmp_path / "rule.py").write_text("def validate(topic, record): raise ValueError('not any more')")
+        with pytest.raises(RejectedByValidator, match="not any more"):
+            isolation.check("orders", ["python:rule"], data)
+    finally:
+        isolation.close()
+
+
+def test_without_a_folder_there_are_no_files() -> None:
+    isolation = Isolation(ValidationSettings())
+    try:
+        with pytest.raises(RejectedByValidator, match=r"no validation\.folder"):
+            isolation.check("orders", ["python:rule"], build_batch([Message(b"v")], now_ms=1))
+    finally:
+        isolation.close()
+
+
+def test_a_helper_ends_with_whoever_asks_it() -> None:
+    helper = Helper("flyq.security.validation.worker", ("", "1", str(64 * MIB)))
+    helper._socket.close()
+    assert helper._process.wait(30) == 0
+    helper.end()
+
+
+def test_a_helper_that_nobody_waits_for_ends_by_itself(tmp_path: Path) -> None:
+    """Its broker was killed while it worked."""
+    (tmp_path / "endless.py").write_text(FILES["endless.py"])
+    helper = Helper("flyq.security.validation.worker", (str(tmp_path), "0.1", str(64 * MIB)))
+    question = Question("orders", ["python:endless"], bytes(build_batch([Message(b"v")], now_ms=1)))
+    with pytest.raises((EOFError, OSError)):
+        helper.ask(msgspec.msgpack.encode(question), 60)
+    assert helper._process.wait(30) == -signal.SIGALRM
+    helper.end()

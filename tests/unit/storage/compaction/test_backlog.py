@@ -1,0 +1,131 @@
+"""What of a log may be compacted and what keeps the rest from it: pure (S8)."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.model.errors import InvalidConfig
+from flyq.model.topic_config import TopicConfig
+from flyq.storage.compaction.backlog import (
+    ABOVE,
+    ACTIVE,
+    CLEAN,
+    DUE,
+    NOT_COMPACTED,
+    TOO_LITTLE,
+    YOUNG,
+    HeldBack,
+    Outlook,
+    outlook_of,
+    verdict,
+)
+from flyq.storage.compaction.strategy import CompactionView, compactable, segments_on_demand
+from flyq.storage.files.log_types import SegmentInfo
+
+NOW = 1_000_000
+
+
+def config(**changes: object) -> TopicConfig:
+    return TopicConfig(**{"cleanup_policy": "compact", **changes})  # type: ignore[arg-type]
+
+
+def look(
+    *sizes: int,
+    settings: TopicConfig | None = None,
+    clean: int = 0,
+    high: int = 1000,
+    newest: int = 0,
+    due: bool = False,
+) -> Outlook:
+    """Segments of 10 offsets, the last one active; the n-th has its newest record at `newest` + n."""
+    settings = settings or config()
+    segments = [SegmentInfo(10 * n, 10 * n + 10, s, newest + n, n < len(sizes) - 1) for n, s in enumerate(sizes)]
+    view = CompactionView(compactable(segments, settings, NOW, high), clean, -1, due)
+    return outlook_of(segments, view, settings, NOW, high)
+
+
+def test_the_active_segment_is_held_back() -> None:
+    found = look(100, 50, 7)
+    assert (found.size, found.clean, found.dirty, found.cleanable) == (157, 0, 157, 150)
+    assert (found.reach, found.segments, found.ratio) == (150, 2, 1.0)
+    assert found.held == (HeldBack(ACTIVE, 7, 1),)
+    assert found.due and found.may_run
+    assert verdict(found, config())[0] == DUE
+
+
+def test_what_a_pass_has_seen_is_clean() -> None:
+    found = look(300, 100, 10, clean=10)
+    assert (found.clean, found.dirty, found.cleanable, found.ratio) == (300, 110, 100, 0.25)
+    state, reason = verdict(found, config())
+    assert state == TOO_LITTLE
+    assert "0.25" in reason and "0.5" in reason
+    assert found.may_run  # on demand it is done all the same
+    done = look(300, 100, 0, clean=20)
+    assert (done.dirty, done.cleanable, done.held, done.may_run) == (0, 0, (), False)
+    assert verdict(done, config())[0] == CLEAN
+
+
+def test_above_the_high_watermark() -> None:
+    found = look(100, 100, 100, 5, high=15)
+    assert found.cleanable == 100
+    assert found.held == (HeldBack(ABOVE, 200, 2), HeldBack(ACTIVE, 5, 1))
+    nothing = look(100, 5, high=5)
+    assert verdict(nothing, config())[0] == ABOVE
+    assert not nothing.may_run
+
+
+def test_too_young_and_what_stands_behind_it() -> None:
+    settings = config(min_compaction_lag_ms=10_000)
+    found = look(100, 100, 100, 5, settings=settings, newest=NOW - 10_001)
+    # the first two are old enough: at NOW - 10,001 and NOW - 10,000
+    assert found.cleanable == 200
+    assert found.held == (HeldBack(YOUNG, 100, 1), HeldBack(ACTIVE, 5, 1))
+    assert found.free_in_ms == 1
+    young = look(100, 5, settings=settings, newest=NOW)
+    state, reason = verdict(young, settings)
+    assert state == YOUNG
+    assert "10 s" in reason
+    assert not young.may_run
+
+
+def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
+    settings = config(min_compaction_lag_ms=10)
+    segments = [
+        SegmentInfo(0, 10, 100, NOW, True), SegmentInfo(10, 20, 70, 0, True), SegmentInfo(20, 20, 0, -1, False),
+    ]  # fmt: skip
+    found = outlook_of(segments, CompactionView((), 0, -1, False), settings, NOW, 20)
+    assert found.held == (HeldBack(YOUNG, 170, 2),)
+
+
+def test_tombstones_alone_are_a_reason() -> None:
+    found = look(100, 0, clean=10, due=True)
+    assert (found.cleanable, found.may_run, found.due) == (0, True, True)
+    assert "tombstones" in verdict(found, config())[1]
+
+
+def test_a_topic_that_is_not_compacted() -> None:
+    settings = config(cleanup_policy="delete")
+    found = look(100, 100, 5, settings=settings, due=True)
+    assert (found.cleanable, found.segments, found.due, found.may_run) == (0, 0, False, False)
+    assert found.held == (HeldBack(NOT_COMPACTED, 205, 3),)
+    assert verdict(found, settings) == (NOT_COMPACTED, "cleanup.policy is delete")
+
+
+def test_only_the_active_segment() -> None:
+    found = look(50)
+    assert found.held == (HeldBack(ACTIVE, 50, 1),)
+    assert verdict(found, config())[0] == ACTIVE
+    assert verdict(look(0), config())[0] == CLEAN
+
+
+def test_an_unknown_strategy() -> None:
+    with pytest.raises(InvalidConfig, match="compaction"):
+        look(100, 5, settings=config(compaction_strategy="none-such"))
+
+
+def test_on_demand_all_that_may_be() -> None:
+    segments = (SegmentInfo(0, 10, 100, 0, True), SegmentInfo(10, 20, 1, 0, True))
+    assert segments_on_demand(CompactionView(segments, 10, -1, False)) == 2
+    assert segments_on_demand(CompactionView(segments, 20, -1, False)) == 0
+    assert segments_on_demand(CompactionView(segments, 20, -1, True)) == 2
+    assert segments_on_demand(CompactionView((), 0, -1, True)) == 0

@@ -1,0 +1,159 @@
+"""Whose folder is it, and what lies in it?"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+
+import pytest
+
+from flyq.model.errors import (
+    CorruptState,
+    DataFolderLocked,
+    ForeignFolder,
+    ReadOnlyFolder,
+    StorageFailed,
+    StorageFull,
+)
+from flyq.storage.datadir.directory import (
+    FOLDER_META,
+    FORMAT_VERSION,
+    FolderMeta,
+    check_folder_meta,
+    discard_folders,
+    holds_records,
+    lock_data_folder,
+    partition_folders,
+    purge_removed,
+    read_folder_meta,
+    set_folder_aside,
+    write_folder_meta,
+)
+from flyq.storage.files.checked_file import write_checked
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
+
+
+@pytest.fixture
+def fs() -> SimFileSystem:
+    fs = SimFileSystem()
+    fs.make_dirs("/d")
+    return fs
+
+
+def test_a_new_folder_is_new_and_then_ours(fs: SimFileSystem) -> None:
+    assert read_folder_meta(fs, "/d") is None
+    assert not check_folder_meta(fs, "/d", "c1", 1)
+    write_folder_meta(fs, "/d", "c1", 1)
+    fs.crash("lose")
+    assert read_folder_meta(fs, "/d") == FolderMeta(FORMAT_VERSION, "c1", 1)
+    assert check_folder_meta(fs, "/d", "c1", 1)
+
+
+@pytest.mark.parametrize(("cluster", "broker"), [("c2", 1), ("c1", 2)])
+def test_a_folder_of_another_cluster_or_broker_is_refused(fs: SimFileSystem, cluster: str, broker: int) -> None:
+    write_folder_meta(fs, "/d", cluster, broker)
+    with pytest.raises(ForeignFolder, match=f"broker {broker} of cluster {cluster}"):
+        check_folder_meta(fs, "/d", "c1", 1)
+
+
+def test_a_newer_format_is_refused_in_plain_words(fs: SimFileSystem) -> None:
+    newer = {"format_version": FORMAT_VERSION + 1, "cluster_id": "c1", "broker_id": 1, "something": "new"}
+    write_checked(fs, f"/d/{FOLDER_META}", b"FQDF", newer)
+    with pytest.raises(CorruptState, match=r"newer FlyQ.*start the newer version"):
+        check_folder_meta(fs, "/d", "c1", 1)
+
+
+@pytest.mark.parametrize("content", [None, [], {"format_version": 1}, {"format_version": "x", "cluster_id": 3}])
+def test_content_of_another_shape_is_damage(fs: SimFileSystem, content: object) -> None:
+    write_checked(fs, f"/d/{FOLDER_META}", b"FQDF", content)
+    with pytest.raises(CorruptState, match=r"flyq\.meta does not fit.*restore"):
+        read_folder_meta(fs, "/d")
+
+
+def test_damage_and_a_failing_disk_are_told_apart(fs: SimFileSystem) -> None:
+    write_folder_meta(fs, "/d", "c1", 1)
+    fs.fail("read", path=FOLDER_META)
+    with pytest.raises(StorageFailed, match="check the disk"):
+        read_folder_meta(fs, "/d")
+    fs.flip_bit(f"/d/{FOLDER_META}")
+    with pytest.raises(CorruptState, match=r"flyq\.meta.*restore"):
+        read_folder_meta(fs, "/d")
+
+
+def test_partitions_without_a_folder_meta_are_damage(fs: SimFileSystem) -> None:
+    fs.make_dirs("/d/orders-0")
+    assert not check_folder_meta(fs, "/d", "c1", 1)  # just a name
+    fs.open_append("/d/orders-0/partition.meta")
+    with pytest.raises(CorruptState, match=r"orders-0.*no flyq\.meta"):
+        check_folder_meta(fs, "/d", "c1", 1)
+
+
+def test_locking_makes_the_folder_and_names_what_stands_in_the_way(fs: SimFileSystem) -> None:
+    lock = lock_data_folder(fs, "/new/deep")
+    with pytest.raises(DataFolderLocked):
+        lock_data_folder(fs, "/new/deep")
+    lock.release()
+    for error, expected in ((errno.EACCES, ReadOnlyFolder), (errno.ENOSPC, StorageFull), (errno.EIO, StorageFailed)):
+        fs.fail("mkdir", error=error)
+        with pytest.raises(expected, match="/other"):
+            lock_data_folder(fs, "/other")
+    fs.read_only = True
+    with pytest.raises(ReadOnlyFolder, match="/d cannot be written"):
+        lock_data_folder(fs, "/d")
+
+
+def test_only_partition_folders_are_looked_at(fs: SimFileSystem) -> None:
+    for name in ("orders-0", "a.b_c-12", "lost+found", "raft", "set-aside", "orders-0.7.removed", "orders", "x-"):
+        fs.make_dirs(f"/d/{name}")
+    fs.open_append("/d/file-3")
+    assert partition_folders(fs, "/d") == ["a.b_c-12", "orders-0"]
+
+
+def test_half_deleted_folders_are_purged_and_nothing_else(fs: SimFileSystem) -> None:
+    for name in ("orders-0.7.removed", "orders-0.removed", "orders-3.new"):
+        fs.make_dirs(f"/d/{name}/deep")
+        fs.open_append(f"/d/{name}/deep/file")
+    fs.make_dirs("/d/orders-0.7.removed-0")  # a partition of a topic with an odd name
+    for name in ("orders-1", "orders.new", "removed"):
+        fs.make_dirs(f"/d/{name}")
+    assert purge_removed(fs, "/d") == 3
+    assert fs.list_dir("/d") == ["orders-0.7.removed-0", "orders-1", "orders.new", "removed"]
+
+
+def test_a_discarded_folder_is_there_whole_or_never_found_again(fs: SimFileSystem) -> None:
+    for step in range(1, 7):
+        for seed in range(20):
+            twin = SimFileSystem(seed)
+            twin.make_dirs("/d/orders-0")
+            for name in ("a.log", "b"):
+                twin.open_append(f"/d/orders-0/{name}").append([b"x"])
+            twin.sync_all("/d")
+            twin.crash_at(step)
+            with contextlib.suppress(SimulatedCrash):
+                discard_folders(twin, "/d", [("orders-0", 7)])
+            twin.crash()
+            if partition_folders(twin, "/d"):
+                assert twin.list_dir("/d/orders-0") == ["a.log", "b"]
+                continue
+            purge_removed(twin, "/d")
+            assert twin.list_dir("/d") == []
+
+
+def test_only_log_files_hold_records(fs: SimFileSystem) -> None:
+    fs.make_dirs("/d/orders-0")
+    fs.open_append("/d/orders-0/0.log")
+    fs.open_append("/d/orders-0/partition.meta").append([b"x"])
+    assert not holds_records(fs, "/d/orders-0")
+    fs.open_append("/d/orders-0/1.log").append([b"x"])
+    assert holds_records(fs, "/d/orders-0")
+
+
+def test_folders_are_set_aside_under_free_names(fs: SimFileSystem) -> None:
+    for number in (1, 2):
+        fs.make_dirs("/d/orders-0")
+        fs.open_append("/d/orders-0/file").append([b"%d" % number])
+        fs.open_append("/d/orders-0/file").sync()
+        fs.sync_dir("/d/orders-0")
+        assert set_folder_aside(fs, "/d", "orders-0") == f"/d/set-aside/orders-0.{number}"
+        fs.crash("lose")
+    assert fs.all_files() == {"/d/set-aside/orders-0.1/file": b"1", "/d/set-aside/orders-0.2/file": b"2"}

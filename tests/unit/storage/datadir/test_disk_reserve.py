@@ -1,0 +1,135 @@
+"""S7: a full disk keeps room for what frees it."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.model.limits import MIB
+from flyq.storage.datadir.disk_reserve import BALLAST_FILE, DiskRoom
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
+
+BALLAST = f"/d/{BALLAST_FILE}"
+
+
+def folder(capacity: int) -> SimFileSystem:
+    fs = SimFileSystem(1)
+    fs.make_dirs("/d")
+    fs.limit_space(capacity)
+    return fs
+
+
+def fill(fs: SimFileSystem, left: int) -> None:
+    file = fs.open_append("/d/data")
+    file.append([bytes(fs.disk_usage("/d").free - left)])
+    file.close()
+
+
+def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
+    fs = folder(50 * MIB)
+    room = DiskRoom(fs, "/d", 64 * MIB)
+    room.look()
+    assert fs.file_size(BALLAST) == 2 * MIB
+    operations = fs.operations
+    room.look()
+    assert fs.operations == operations
+
+
+def test_no_reserve_no_ballast() -> None:
+    fs = folder(50 * MIB)
+    DiskRoom(fs, "/d", 0).look()
+    assert not fs.exists(BALLAST)
+
+
+def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
+    """Also in a new life, after the ballast was used: what it had held is not for appends."""
+    fs = folder(50 * MIB)
+    fill(fs, 3 * MIB - 1)
+    room = DiskRoom(fs, "/d", 64 * MIB)
+    room.look()
+    assert room.full
+    assert not fs.exists(BALLAST)
+    fs.unlink("/d/data")
+    room.look()
+    assert not room.full
+    assert fs.exists(BALLAST)
+
+
+def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
+    fs = folder(50 * MIB)
+    room = DiskRoom(fs, "/d", 64 * MIB)
+    room.look()
+    fill(fs, 1000)
+    room.full = True
+    room.look()
+    assert room.full
+    assert room.make_room()
+    assert fs.disk_usage("/d").free >= 2 * MIB
+    room.look()
+    assert room.full, "the ballast's own space is not for appends"
+    assert not room.make_room()
+    fs.unlink("/d/data")
+    room.look()
+    assert not room.full
+    assert fs.exists(BALLAST)
+
+
+def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted() -> None:
+    fs = folder(50 * MIB)
+    room = DiskRoom(fs, "/d", 0)
+    fill(fs, 1000)
+    room.full = True
+    room.look()
+    assert room.full
+    fs.unlink("/d/data")
+    room.look()
+    assert not room.full
+
+
+def test_a_ballast_that_cannot_be_made_leaves_nothing_behind() -> None:
+    fs = folder(50 * MIB)
+    fs.fail("append", 1, 28, BALLAST)
+    room = DiskRoom(fs, "/d", 64 * MIB)
+    room.look()
+    assert not fs.exists(BALLAST)
+    assert room.full
+    room.look()
+    assert not room.full
+
+
+def test_a_ballast_of_which_a_kill_left_only_a_part_is_completed() -> None:
+    """Found in review: 14 of 21 MB were taken for the whole, for good."""
+    parts = set()
+    for seed in range(6):
+        fs = SimFileSystem(seed)
+        fs.make_dirs("/d")
+        fs.limit_space(8 * MIB)
+        fs.crash_at(2)
+        with pytest.raises(SimulatedCrash):
+            DiskRoom(fs, "/d", MIB).look()
+        fs.kill()
+        parts.add(0 < fs.file_size(BALLAST) < MIB)
+        room = DiskRoom(fs, "/d", MIB)
+        room.look()
+        assert fs.file_size(BALLAST) == MIB and not room.full
+    assert True in parts
+
+
+def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> None:
+    fs = folder(8 * MIB)
+    fs.reserve(BALLAST, MIB // 2)
+    fill(fs, MIB + MIB // 2 - 1)
+    room = DiskRoom(fs, "/d", MIB)
+    room.look()
+    assert room.full and fs.file_size(BALLAST) == MIB // 2
+    fs.unlink("/d/data")
+    fill(fs, MIB + MIB // 2)
+    room.look()
+    assert fs.file_size(BALLAST) == MIB
+
+
+def test_a_ballast_larger_than_is_wanted_today_stays() -> None:
+    fs = folder(8 * MIB)
+    fs.reserve(BALLAST, 2 * MIB)
+    room = DiskRoom(fs, "/d", MIB)
+    room.look()
+    assert fs.file_size(BALLAST) == 2 * MIB and not room.full

@@ -1,0 +1,134 @@
+"""Retention: what is chosen, and that no choice reaches beyond what may go."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq.model.errors import InvalidConfig
+from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
+from flyq.storage.segment.retention import MAX_SEGMENTS_PER_STEP, RETENTION_STRATEGIES, deletable, segments_to_delete
+
+NOW = 1_000_000
+
+
+def log_of(*ages: int, size: int = 100) -> tuple[SegmentInfo, ...]:
+    """Segments of ten records whose newest record is that many ms old; the last is active."""
+    return tuple(
+        SegmentInfo(10 * i, 10 * i + 10, size, NOW - age, sealed=i < len(ages) - 1) for i, age in enumerate(ages)
+    )
+
+
+def chosen(segments: Sequence[SegmentInfo], *, high_watermark: int = 10**9, **config: int) -> int:
+    """The default strategy's choice."""
+    limits: dict[str, Any] = {"retention_ms": FOREVER, "retention_bytes": FOREVER} | config
+    return RETENTION_STRATEGIES.get("time-and-size").choose(segments, TopicConfig(**limits), NOW, high_watermark)
+
+
+def test_segments_go_when_their_newest_record_is_too_old() -> None:
+    segments = log_of(500, 400, 300, 200)
+    assert chosen(segments) == 0
+    assert chosen(segments, retention_ms=600) == 0
+    assert chosen(segments, retention_ms=400) == 1  # exactly as old as allowed stays
+    assert chosen(segments, retention_ms=399) == 2
+    assert chosen(segments, retention_ms=0) == 3  # the active one never goes
+
+
+def test_a_younger_segment_keeps_the_older_ones_behind_it() -> None:
+    assert chosen(log_of(500, 10, 500, 0), retention_ms=100) == 1
+    assert chosen(log_of(10, 500, 500, 0), retention_ms=100) == 0
+
+
+def test_segments_go_while_the_rest_still_holds_the_size() -> None:
+    segments = log_of(0, 0, 0, 0)
+    assert chosen(segments, retention_bytes=400) == 0
+    assert chosen(segments, retention_bytes=301) == 0
+    assert chosen(segments, retention_bytes=300) == 1
+    assert chosen(segments, retention_bytes=150) == 2
+    assert chosen(segments, retention_bytes=0) == 3
+
+
+def test_time_and_size_each_suffice() -> None:
+    assert chosen(log_of(500, 10, 0, 0), retention_ms=100, retention_bytes=200) == 2
+
+
+def test_a_segment_without_records_is_old() -> None:
+    empty = log_of(0, 0)[0]._replace(max_timestamp=NO_TIMESTAMP)
+    assert chosen((empty, log_of(0, 0)[1]), retention_ms=100) == 1
+
+
+def test_nothing_at_or_beyond_the_high_watermark_goes() -> None:
+    """L10: log start <= HW."""
+    segments = log_of(500, 500, 500, 500)
+    assert chosen(segments, retention_ms=0, high_watermark=20) == 2
+    assert chosen(segments, retention_ms=0, high_watermark=19) == 1
+    assert chosen(segments, retention_ms=0, high_watermark=0) == 0
+
+
+def test_none_keeps_all_and_an_unknown_name_is_refused() -> None:
+    keep = RETENTION_STRATEGIES.get("none")
+    assert keep.choose(log_of(10**6, 10**6), TopicConfig(retention_ms=0, retention_bytes=0), NOW, 10**9) == 0
+    with pytest.raises(InvalidConfig, match="time-and-size"):
+        RETENTION_STRATEGIES.get("time-and-sizes")
+
+
+class Log:
+    """What the choice needs."""
+
+    def __init__(self, segments: tuple[SegmentInfo, ...], config: TopicConfig, high_watermark: int = 10**9) -> None:
+        self.segments = segments
+        self.config = config
+        self.high_watermark = high_watermark
+
+
+def test_the_choice_is_carried_out_in_steps() -> None:
+    log = Log(log_of(*[500] * 100), TopicConfig(retention_ms=100))
+    first = segments_to_delete(log, NOW)
+    assert first == (MAX_SEGMENTS_PER_STEP, MAX_SEGMENTS_PER_STEP * 10, True)
+    log.segments = log.segments[first.segments :]
+    second = segments_to_delete(log, NOW)
+    assert second == (99 - MAX_SEGMENTS_PER_STEP, 990, False)
+    log.segments = log.segments[second.segments :]
+    assert segments_to_delete(log, NOW) == (0, 0, False)
+
+
+def test_a_greedy_plug_in_gets_only_what_may_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Everything:
+        def choose(self, segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int) -> int:
+            return 10**6
+
+    monkeypatch.setitem(RETENTION_STRATEGIES._known, "test-everything", Everything())
+    log = Log(log_of(0, 0, 0, 0), TopicConfig(retention_strategy="test-everything"), high_watermark=25)
+    assert segments_to_delete(log, NOW) == (2, 20, False)
+
+
+@settings(deadline=None, max_examples=200)
+@given(
+    sizes=st.lists(st.integers(1, 1000), min_size=1, max_size=12),
+    ages=st.lists(st.integers(0, 1000), min_size=12, max_size=12),
+    retention_ms=st.sampled_from([FOREVER, 0, 100, 500]),
+    retention_bytes=st.sampled_from([FOREVER, 0, 500, 3000]),
+    high_watermark=st.integers(0, 130),
+)
+def test_the_choice_is_the_longest_run_of_segments_that_may_go(
+    sizes: list[int], ages: list[int], retention_ms: int, retention_bytes: int, high_watermark: int
+) -> None:
+    last = len(sizes) - 1
+    segments = [SegmentInfo(10 * i, 10 * i + 10, size, NOW - ages[i], sealed=i < last) for i, size in enumerate(sizes)]
+
+    def may_go(i: int) -> bool:
+        rest = sum(sizes[i + 1 :])
+        old = retention_ms != FOREVER and ages[i] > retention_ms
+        return old or (retention_bytes != FOREVER and rest >= retention_bytes)
+
+    expected = 0
+    while expected < last and 10 * expected + 10 <= high_watermark and may_go(expected):
+        expected += 1
+    count = chosen(segments, retention_ms=retention_ms, retention_bytes=retention_bytes, high_watermark=high_watermark)
+    assert count == expected
+    assert count <= len(deletable(segments, high_watermark))
