@@ -11,12 +11,12 @@ from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import StorageFull
 from flyq.storage.datadir.directory import read_folder_meta
-from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 
 
-def lock_with_room(fs: FileSystem, clock: Clock, settings: BrokerSettings, room: DiskRoom) -> tuple[str, LogManager]:
+def lock_with_room(fs: FileSystem, clock: Clock, settings: BrokerSettings, room: DiskReserve) -> tuple[str, LogManager]:
     """The cluster's id and the logs, locked. Waits for the disk. S7: a disk that was filled must not keep the broker
     from starting, or nobody could delete anything."""
     try:

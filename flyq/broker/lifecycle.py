@@ -32,7 +32,7 @@ from flyq.broker.native.handlers.authenticate import AuthenticateHandler
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.services.all_partitions import AllPartitions
 from flyq.broker.services.interfaces import Services
-from flyq.broker.services.security import Guards
+from flyq.broker.services.security import SecurityServices
 from flyq.broker.services.serving_wait import ServingWait
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
@@ -50,7 +50,7 @@ from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translated
-from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.manager import LogManager
 from flyq.telemetry.metrics import Metrics
 
@@ -76,7 +76,9 @@ class BrokerCore:
         self._cluster = cluster
         self.metrics = Metrics()
         self._counts = BrokerMetrics(self.metrics)
-        self._guards = Guards(fs, clock, settings, self._counts, lambda: self.image.security, lambda: not self.started)
+        self._guards = SecurityServices(
+            fs, clock, settings, self._counts, lambda: self.image.security, lambda: not self.started
+        )
         self.logins = self._guards.logins
         self.registry = ConnectionRegistry(self.handle, observe=self._finished, gate=self.logins)
         self.started = False
@@ -93,7 +95,7 @@ class BrokerCore:
         self._events = RecentEvents(clock.wall_ms)
         self._history: History | None = None
         self.cluster_id = ""
-        self._room = DiskRoom(fs, settings.data_dir, settings.reserve_bytes)
+        self._room = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
 
     # -- requests -----------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.login import Login, open_connection
-from flyq.client.cluster.login_backoff import LoginPauses
+from flyq.client.cluster.login_backoff import LoginBackoff
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.lookup import look_up, wanted
 from flyq.client.events import Notifier, OnState
@@ -57,7 +57,7 @@ class Client:
         self._bootstrap = bootstrap
         self._ssl = ssl or None
         self._login = login or Login()
-        self._connector = LoginPauses(connector or self._open, SystemClock().monotonic)
+        self._connector = LoginBackoff(connector or self._open, SystemClock().monotonic)
         self._random = random
         self._cluster: Cluster | None = None
         self._producers: list[Producer] = []

@@ -10,7 +10,7 @@ import asyncio
 from typing import Any
 
 
-class Breath:
+class CooperativeYield:
     """One producer's. `owed` are tasks whose cancellation is put off: they `pay` before they do anything else."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from aiohttp import web, web_app
 from flyq.broker.monitoring import health
 from flyq.broker.monitoring.health import FactsSource
 from flyq.gateway.assets import PAGES, Assets
-from flyq.gateway.authenticator import Who
+from flyq.gateway.authenticator import HttpAuthenticator
 from flyq.gateway.login import LoginPage, wants_page
 from flyq.gateway.origin import allowed_names, refusal
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
@@ -38,7 +38,7 @@ from flyq.model.limits import KIB
 from flyq.net.closing import close_port
 from flyq.net.listen import listen_addresses
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.tls_acceptor import TlsDoor, Welcome, open_door
+from flyq.net.tls_acceptor import TlsAcceptor, Welcome, open_door
 from flyq.security.authn.logins import Logins
 from flyq.security.tls.port_tls import PortTls
 from flyq.telemetry.exposition import CONTENT_TYPE, Snapshot
@@ -84,11 +84,11 @@ class Gateway:
         self.counts = counts or GatewayCounts()
         self._request_timeout = request_timeout
         self._logins = logins
-        self._who = Who(logins) if logins is not None else None
+        self._who = HttpAuthenticator(logins) if logins is not None else None
         self._tls = tls
         self.live = Live(registry, self._who.known) if self._who is not None else Live(registry)
         self._runner: web.AppRunner | None = None
-        self._server: asyncio.Server | TlsDoor | None = None
+        self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
         metrics.source(self._numbers)
 
@@ -129,7 +129,7 @@ class Gateway:
     async def stop_accepting(self) -> None:
         """No new connections; those that are open stay, but for pages that would stay for ever."""
         self.live.stop()
-        if isinstance(self._server, TlsDoor):
+        if isinstance(self._server, TlsAcceptor):
             self._server.close()
         elif self._server is not None:
             await close_port(self._server)
@@ -234,7 +234,7 @@ class Gateway:
         """What the port has to tell. Upgraded connections are counted by who serves them."""
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
-        door = self._server if isinstance(self._server, TlsDoor) else None
+        door = self._server if isinstance(self._server, TlsAcceptor) else None
         handshakes = (door.done, door.failed, door.cut) if door else (0, 0, 0)
         return [
             reading("flyq_tls_handshakes_total", list(zip(_HANDSHAKES, handshakes, strict=True))),

@@ -15,7 +15,7 @@ from flyq.security.authn.logins import Logins
 COOKIE = "flyq_login"
 
 
-class Who:
+class HttpAuthenticator:
     """Asked before every request; what it finds counts for that request alone, but for an upgraded connection."""
 
     def __init__(self, logins: Logins) -> None:

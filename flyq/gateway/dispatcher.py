@@ -19,7 +19,7 @@ from flyq.protocol.request import Handler, Reply, Request
 M = TypeVar("M", bound=m.Message)
 
 
-class Asking:
+class RequestDispatcher:
     """Call it; what handlers raise comes through."""
 
     def __init__(self, handler: Handler) -> None:

@@ -12,7 +12,7 @@ from heapq import heappop
 from flyq.groups.active import ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.coordinator_core import CoordinatorCore
-from flyq.groups.join_limiter import Storms
+from flyq.groups.join_limiter import JoinRateLimiter
 from flyq.groups.members import AGAIN_SECONDS, NEVER, Joining, Live, Moment, Propose, Token
 from flyq.metadata.commands.group_commands import JoinGroup
 from flyq.metadata.image.group_configs import MAX_MEMBERS, SESSION_MS, number_of
@@ -43,7 +43,7 @@ class Coordinator(CoordinatorCore):
 
     def __init__(self, broker_id: int, image: MetadataImage, moment: Moment) -> None:
         super().__init__(broker_id, image, moment)
-        self._storms = Storms()
+        self._storms = JoinRateLimiter()
 
     # -- heartbeats -----------------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ MOST = 1_000
 """Groups that are remembered; forgotten are those that have not joined for longest."""
 
 
-class Storms:
+class JoinRateLimiter:
     """A bucket of joins for each group."""
 
     def __init__(self) -> None:

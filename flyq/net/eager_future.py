@@ -15,7 +15,7 @@ from flyq.model.errors import BrokerShuttingDown, FlyqError
 T = TypeVar("T")
 
 
-class Prompt(asyncio.Future[T]):
+class EagerFuture(asyncio.Future[T]):
     """It may be awaited and listened to as any other; `settle`, `fail` and `cancel` are prompt."""
 
     _listener: Callable[[], Any] | None = None

@@ -19,10 +19,10 @@ from flyq.model import limits
 from flyq.model.errors import BrokerShuttingDown, FlyqError, MalformedFrame, QuotaExceeded
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
-from flyq.net.eager_future import Prompt, outcome
+from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.outbox import Outbox
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.throttle import Toll
+from flyq.net.throttle import ConnectionThrottle
 from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.budget import RECEIVE_BUFFER
@@ -60,7 +60,7 @@ class ServerConnection(FrameConnection):
         self._serving = False
         self._failed = False
         self._outbox = Outbox(loop, self._write)
-        self._toll = Toll(registry.payer, peer, registry.budget, self._serve)
+        self._toll = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve)
 
     # -- bytes in -----------------------------------------------------------------------------------------
 
@@ -204,7 +204,7 @@ class ServerConnection(FrameConnection):
             return
         if result is None or type(result) is Reply:
             self._finish(api, frame, arrived, stages, result)
-        elif isinstance(result, Prompt):
+        elif isinstance(result, EagerFuture):
             result.tell(lambda: self._finish(api, frame, arrived, stages, outcome(result)))
         else:
             future = asyncio.ensure_future(result)  # type: ignore[arg-type]

@@ -55,7 +55,7 @@ class Meter(Protocol):
         ...
 
 
-class Toll:
+class ConnectionThrottle:
     """Of one connection. Call `holds`, `enter` and `leave` only while there are quotas."""
 
     __slots__ = ("_budget", "_find", "_found", "_go_on", "_loop", "_peer", "_since", "_timer", "rests")

@@ -57,7 +57,7 @@ class Pace:
         return max(0.0, self._due - now)
 
 
-class TlsDoor:
+class TlsAcceptor:
     """Made by `open_door`. `done`, `failed` and `cut` count handshakes."""
 
     def __init__(self, listening: Sequence[socket.socket], connected: Connected) -> None:
@@ -162,7 +162,7 @@ class TlsDoor:
             self._loop.remove_reader(accepted)
 
 
-async def open_door(host: str, port: int, backlog: int, connected: Connected) -> TlsDoor:
+async def open_door(host: str, port: int, backlog: int, connected: Connected) -> TlsAcceptor:
     """Listen on all addresses of `host`, on one port; 0 = any free one. Raises `OSError`."""
     listening: list[socket.socket] = []
     try:
@@ -176,4 +176,4 @@ async def open_door(host: str, port: int, backlog: int, connected: Connected) ->
         for one in listening:
             one.close()
         raise
-    return TlsDoor(listening, connected)
+    return TlsAcceptor(listening, connected)

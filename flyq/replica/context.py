@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFull
-from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
 
@@ -30,7 +30,7 @@ class ReplicaContext:
         clock: Clock,
         on_fatal: Callable[[FlyqError], None],
         *,
-        room: DiskRoom | None = None,
+        room: DiskReserve | None = None,
         workers: int = 4,
     ) -> None:
         self.logs = logs

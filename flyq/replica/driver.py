@@ -1,4 +1,4 @@
-"""Drives the replication machines of one broker: sockets, threads and time around the `Fleet`.
+"""Drives the replication machines of one broker: sockets, threads and time around the `ReplicationEngine`.
 
 Owner: the event loop. After each input its answers and steps are carried out at once; frames wait for the end of the
 loop's pass, so that pushes and acks that come together share one (L3). Nothing here decides.
@@ -17,13 +17,13 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.errors import FlyqError, FrameTooLarge
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
-from flyq.net.eager_future import Prompt
+from flyq.net.eager_future import EagerFuture
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.engine import Fleet
+from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.outputs import Answer, Now, Step, Sync
 from flyq.replica.core.replica import Replica
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.metrics import FlushWatch, IsrChanges
 from flyq.replica.step_runner import StepRunner
 from flyq.storage.log.log import Log
@@ -55,7 +55,7 @@ class Pending:
 
     def __init__(self) -> None:
         self.answer: Answer | None = None
-        self.future: Prompt[Answer] | None = None
+        self.future: EagerFuture[Answer] | None = None
 
     def settle(self, answer: Answer) -> None:
         """The answer is there."""
@@ -72,7 +72,7 @@ class Pending:
         """The answer, or a future of it. Raises what the answer says."""
         answer, self.answer = self.answer, None
         if answer is None:
-            self.future = Prompt(loop=asyncio.get_running_loop())
+            self.future = EagerFuture(loop=asyncio.get_running_loop())
             return self.future
         error = answer.error
         if error is None:
@@ -81,14 +81,14 @@ class Pending:
         raise error
 
 
-class ReplicaShell:
+class ReplicationDriver:
     """See the module. `propose` sends a command on its way without waiting; `on_advanced` hears whose high watermark
     rose, `on_change` that a step was done (for those who wait for one)."""
 
     def __init__(
         self,
         context: ReplicaContext,
-        around: Surroundings,
+        around: ReplicationState,
         peers: FrameSender | None,
         propose: Callable[[Command], None],
         on_advanced: Callable[[PartitionId], None],
@@ -103,7 +103,7 @@ class ReplicaShell:
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self.around = around
-        self.fleet = Fleet(around, self.now())
+        self.fleet = ReplicationEngine(around, self.now())
         self.runner = StepRunner(context, self._log_of, lambda *done: self._or_end(self._step_done, *done))
         self.isr_changes = IsrChanges(around.me)
         self.flushes = FlushWatch()

@@ -33,10 +33,10 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.lease import EndlessLease, Lease
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.state import Limits, Surroundings
+from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.disk_failure import flush_rest, nothing_is_certain, say_what_may_be_lost
-from flyq.replica.driver import FrameSender, ReplicaShell
+from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.log_directories import NOTHING_WHOLE, Folders, halves
 from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, keep_house, look_after
@@ -45,7 +45,7 @@ from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSet
 from flyq.replica.opening import damage_of, tell, why_offline
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import reconcile
-from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.datadir.open_report import OpenReport, Wanted
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
@@ -72,7 +72,7 @@ class PartitionManager(PartitionDirectory):
         topic_defaults: Mapping[str, str] = MappingProxyType({}),
         flush_threads: int = 2,
         on_sync: Callable[[float], None] | None = None,
-        room: DiskRoom | None = None,
+        room: DiskReserve | None = None,
         housekeeping_seconds: float = HOUSEKEEPING_SECONDS,
         peers: FrameSender | None = None,
         propose: Callable[[Command], None] | None = None,
@@ -98,7 +98,7 @@ class PartitionManager(PartitionDirectory):
         self.report = OpenReport()
         self.internal_logs: dict[PartitionId, Log] = {}
         """Logs of committed offsets that were found at the start (O5); somebody else writes them."""
-        self.shell: ReplicaShell | None = None
+        self.shell: ReplicationDriver | None = None
         """Drives the machines, from `settle` on."""
         self._logs = logs
         self._cluster_id = cluster_id
@@ -157,9 +157,9 @@ class PartitionManager(PartitionDirectory):
             deleted: Topics whose deletion was applied since the process started, by id.
         """
         self._image = image
-        around = Surroundings(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
+        around = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
         around.lease = lease or EndlessLease(around.incarnation)
-        self.shell = ReplicaShell(self.context, around, self._peers, self._propose, self._advanced, self._notify)
+        self.shell = ReplicationDriver(self.context, around, self._peers, self._propose, self._advanced, self._notify)
         wanted = self._wanted(image)
         await self._reconcile(image, wanted, deleted)
         opened = {p: log for p, log in self.report.logs.items() if p in wanted and p not in self.offline}

@@ -24,7 +24,7 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import Answer
 from flyq.replica.core.replica import Replica
-from flyq.replica.driver import BUSY_TICK_SECONDS, Pending, ReplicaShell
+from flyq.replica.driver import BUSY_TICK_SECONDS, Pending, ReplicationDriver
 from flyq.replica.waiters import ReadWaiters
 from flyq.storage.compaction.cleaner import Prepared
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
@@ -42,7 +42,7 @@ class Partition:
     """See the module. Invariant: log start <= high watermark <= log end."""
 
     def __init__(
-        self, topic: str, replica: Replica, shell: ReplicaShell, context: ReplicaContext, damage: str = ""
+        self, topic: str, replica: Replica, shell: ReplicationDriver, context: ReplicaContext, damage: str = ""
     ) -> None:
         """`damage`: what its recovery had to leave out."""
         self.id: PartitionId = replica.id

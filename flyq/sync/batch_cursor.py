@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.pending_records import Chunk
-from flyq.client.group.assignment import Holding
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.records import ConsumerRecord
 
 
-class Lent:
+class BatchCursor:
     """`hand_next` is the thread's, the rest the loop's. Each side reads what the other writes: single values."""
 
     __slots__ = ("_chunk", "_first", "_generation", "_group", "_handed", "_holding", "_records", "_settled", "_state")
@@ -29,7 +29,7 @@ class Lent:
         self._handed = 0
         self._settled = 0
         self._group = consumer if isinstance(consumer, GroupConsumer) else None
-        self._holding: Holding | None = self._group._life.holdings.of(chunk.state) if self._group else None
+        self._holding: AssignedPartition | None = self._group._life.holdings.of(chunk.state) if self._group else None
 
     def hand_next(self) -> ConsumerRecord | None:
         """The next record; None = there is none left, or the partition does not go on from here (seek, pause, reset),

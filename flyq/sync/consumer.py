@@ -19,7 +19,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.sync.background import Background
-from flyq.sync.batch_cursor import Lent
+from flyq.sync.batch_cursor import BatchCursor
 from flyq.sync.batches import ConsumerBatch, first_of_each
 from flyq.sync.consumer_calls import ConsumerCalls
 from flyq.sync.executor import DaemonExecutor
@@ -53,7 +53,7 @@ class Consumer(ConsumerCalls):
         self._started = False
         self._start_lock = threading.Lock()
         self._asking = threading.Lock()
-        self._lent: Lent | None = None
+        self._lent: BatchCursor | None = None
         self._due = 0.0
 
     # -- life ---------------------------------------------------------------------------------------------
@@ -307,7 +307,7 @@ class Consumer(ConsumerCalls):
             self._inner._begin_call()
             chunk = await self._inner._next_chunk(None)
             if chunk is not None:
-                lent = Lent(chunk, self._inner)
+                lent = BatchCursor(chunk, self._inner)
                 record = lent.hand_next()
                 lent.settle()
         self._lent = lent

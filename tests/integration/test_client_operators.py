@@ -12,7 +12,7 @@ import flyq
 from flyq.client.admin.group_calls import GroupCalls, request_parts
 from flyq.client.admin.live_view import LiveView
 from flyq.client.api import Client
-from flyq.client.consumer.offset_lag import Standing, standings
+from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MIB
@@ -56,16 +56,16 @@ async def test_the_record_at_the_offset_is_the_one_that_waits(
     fill(logs[0], 100, 200, 300)
     fill(logs[1], 50)
     found = await stand(client, {TPS[0]: 1, TPS[1]: 1, TPS[2]: 0})
-    assert found == {TPS[0]: Standing(0, 3, 2, 200), TPS[1]: Standing(0, 1, 0), TPS[2]: Standing(0, 0, 0)}
-    assert (await stand(client, {TPS[0]: 1}, times=False)) == {TPS[0]: Standing(0, 3, 2)}
+    assert found == {TPS[0]: OffsetLag(0, 3, 2, 200), TPS[1]: OffsetLag(0, 1, 0), TPS[2]: OffsetLag(0, 0, 0)}
+    assert (await stand(client, {TPS[0]: 1}, times=False)) == {TPS[0]: OffsetLag(0, 3, 2)}
 
 
 async def test_an_offset_that_the_log_does_not_have(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
     log = pair[0].topics["t"].logs[0]
     fill(log, *range(100, 110))
     log.start = 4
-    assert (await stand(client, {TPS[0]: 1}))[TPS[0]] == Standing(4, 10, 6, 104)
-    assert (await stand(client, {TPS[0]: 99}))[TPS[0]] == Standing(4, 10, 0)
+    assert (await stand(client, {TPS[0]: 1}))[TPS[0]] == OffsetLag(4, 10, 6, 104)
+    assert (await stand(client, {TPS[0]: 99}))[TPS[0]] == OffsetLag(4, 10, 0)
 
 
 async def test_holes_are_stepped_over(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
@@ -74,9 +74,9 @@ async def test_holes_are_stepped_over(pair: tuple[FakeBroker, FakeBroker], clien
     log.append(bytes(hole_batch(0, 4, 1)))
     log.append(bytes(hole_batch(0, 4, 1)))
     fill(log, 700)
-    assert (await stand(client, {TPS[0]: 1}))[TPS[0]] == Standing(0, 12, 11, 700)
+    assert (await stand(client, {TPS[0]: 1}))[TPS[0]] == OffsetLag(0, 12, 11, 700)
     log.append(bytes(hole_batch(0, 4, 1)))
-    assert (await stand(client, {TPS[0]: 12}))[TPS[0]] == Standing(0, 17, 0, None), "no record is left"
+    assert (await stand(client, {TPS[0]: 12}))[TPS[0]] == OffsetLag(0, 17, 0, None), "no record is left"
 
 
 async def test_large_batches_come_in_turn(pair: tuple[FakeBroker, FakeBroker]) -> None:
@@ -95,7 +95,7 @@ async def test_a_damaged_batch_has_no_time(pair: tuple[FakeBroker, FakeBroker], 
     fill(log, 100)
     header, batch = log.batches[0]
     log.batches[0] = header, batch[:-1] + bytes([batch[-1] ^ 1])
-    assert (await stand(client, {TPS[0]: 0}))[TPS[0]] == Standing(0, 1, 1, None)
+    assert (await stand(client, {TPS[0]: 0}))[TPS[0]] == OffsetLag(0, 1, 1, None)
 
 
 async def test_a_leader_that_is_silent_does_not_hide_the_others(
@@ -105,7 +105,7 @@ async def test_a_leader_that_is_silent_does_not_hide_the_others(
     fill(first.topics["t"].logs[0], 100)
     second.script(apis.FETCH, *[HANG] * 20)
     found = await standings(client._open_cluster(), {TPS[0]: 0, TPS[1]: 0}, timeout=0.5)
-    assert found[TPS[0]] == Standing(0, 1, 1, 100)
+    assert found[TPS[0]] == OffsetLag(0, 1, 1, 100)
     assert isinstance(found[TPS[1]], e.RequestTimedOut)
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from flyq.storage.compaction import record_filter, swap
-from flyq.storage.compaction.record_filter import Thinner
+from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.log import log_compact
 from flyq.storage.log.log_compact import LogCompact
 from flyq.storage.segment.segment import Segment
@@ -66,14 +66,14 @@ def nothing(*_: object, **__: object) -> None:
 
 
 def _no_horizon(monkeypatch: pytest.MonkeyPatch) -> None:
-    feed = Thinner.feed
+    feed = CompactionFilter.feed
 
-    def without(self: Thinner, header: Any, batch: memoryview) -> Any:
+    def without(self: CompactionFilter, header: Any, batch: memoryview) -> Any:
         result = feed(self, header, batch)
         self.horizon = 0
         return result
 
-    monkeypatch.setattr(Thinner, "feed", without)
+    monkeypatch.setattr(CompactionFilter, "feed", without)
 
 
 def _tombstones_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,12 +97,12 @@ def _readers_are_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _holes_across_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
-    dig = Thinner._dig
+    dig = CompactionFilter._dig
 
-    def one(self: Thinner, header: Any, found: bytes | None = None) -> Any:
+    def one(self: CompactionFilter, header: Any, found: bytes | None = None) -> Any:
         return dig(self, header._replace(leader_epoch=self._hole[2]) if self._hole else header, found)
 
-    monkeypatch.setattr(Thinner, "_dig", one)
+    monkeypatch.setattr(CompactionFilter, "_dig", one)
 
 
 def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from flyq.broker.groups.driver import GroupShell
+from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.native.handlers.offsets import committed
 from flyq.groups.commits import Done
 from flyq.host.clock import SystemClock
@@ -51,7 +51,7 @@ class FakeGroups(Watch):
         self.lease = True
         self.session_ms = session_ms
         self._configs = {"heartbeat.interval.ms": str(heartbeat_ms)}
-        self._shells: dict[int, GroupShell] = {}
+        self._shells: dict[int, GroupDriver] = {}
         self.do(CreateOffsetsTopic(1))
 
     async def __aenter__(self) -> FakeGroups:
@@ -59,7 +59,7 @@ class FakeGroups(Watch):
         for name, topic in first.topics.items():
             topic.topic_id = self.metadata.create(name, len(topic.logs)).topic_id
         for broker_id, broker in self.brokers.items():
-            self._shells[broker_id] = GroupShell(
+            self._shells[broker_id] = GroupDriver(
                 broker_id, self.metadata.image, SystemClock(), lambda: self.lease, self._propose
             )
             self._answer(broker)

@@ -17,7 +17,7 @@ from flyq.records.header import parse_header
 from flyq.replica.core.messages import OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import Now, Outbox, Step
 from flyq.replica.core.replica import Replica
-from flyq.replica.core.state import Limits, Surroundings
+from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.steps import perform
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
@@ -50,7 +50,7 @@ class Bench:
         identity = PartitionIdentity("c", TP.topic_id, "t", TP.partition)
         log = self.manager.create(identity, TopicConfig(flush_policy=policy, segment_bytes=4096))
         limits = Limits(push_bytes=4096, catch_up_bytes_per_second=catch_up)
-        self.around = Surroundings(me, 1, self.machine.image, limits=limits)
+        self.around = ReplicationState(me, 1, self.machine.image, limits=limits)
         self.now = Now(100.0, self.clock.wall_ms())
         self.replica = Replica(self.around, log, self.state, min_insync, self.now)
         self.settle()

@@ -12,7 +12,7 @@ from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, Links, Partitions
 from flyq.broker.cluster.membership import Membership
 from flyq.broker.cluster.metadata_watch import MetadataWatch
-from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDoor
+from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import NodeRaft
 from flyq.broker.cluster.registrar import BrokerRegistrar
@@ -44,7 +44,7 @@ _STRANGERS = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 class Network(Calls, FrameSender, Protocol):
     """Frames and calls between brokers; `flyq.replica.peers.network.PeerNetwork` is the real one."""
 
-    async def start(self, receiver: PeerDoor) -> None: ...
+    async def start(self, receiver: PeerDispatcher) -> None: ...
 
     async def stop(self) -> None: ...
 
@@ -95,7 +95,7 @@ class ClusterControlPlane(ControlPlane):
         self._membership = Membership(
             self._node, parts.network, context.clock, lambda: self.machine.image, self._judgements
         )
-        self._door = PeerDoor(self._membership.peer_refused)
+        self._door = PeerDispatcher(self._membership.peer_refused)
         self._door.serve(Method.BEAT, self._membership.answer_beat)
         self._door.serve(Method.PROPOSE, self._consensus.answer_propose)
         self._door.serve(Method.BARRIER, self._consensus.answer_barrier)

@@ -23,7 +23,7 @@ class FrameReceiver(Protocol):
     def peer_lost(self, peer: int) -> None: ...
 
 
-class PeerDoor:
+class PeerDispatcher:
     """The receiver of the peer network. Before a part of the broker is there its calls are answered `NotReady`, and
     frames are dropped (B1)."""
 

@@ -36,7 +36,7 @@ MOST_PROPOSALS = 64
 _NOT_KNOWN = (OutcomeUnknown, RequestTimedOut)
 
 
-class GroupShell:
+class GroupDriver:
     """See the module. `lease` tells whether this broker holds its lease (L9); `propose` replicates a command."""
 
     def __init__(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flyq.broker.cluster.control_plane import ControlPlane
-from flyq.broker.groups.driver import GroupShell
+from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.host.clock import Clock
 from flyq.replica.core.lease import Lease
@@ -26,7 +26,7 @@ class Groups:
         self._control_plane = control_plane
         self._opened = partitions.internal_logs
         self.logs = OffsetsLogs(partitions.context, cluster_id)
-        self.shell = GroupShell(
+        self.shell = GroupDriver(
             broker_id,
             image,
             clock,

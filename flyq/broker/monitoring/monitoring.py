@@ -13,7 +13,7 @@ from flyq.broker.monitoring.partition_collectors import PartitionReadings
 from flyq.broker.services.interfaces import Services
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
-from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskReserve
 
 
 def observe(
@@ -22,7 +22,7 @@ def observe(
     partitions: PartitionManager,
     control_plane: ControlPlane,
     facts: Callable[[], HealthFacts],
-    room: DiskRoom,
+    room: DiskReserve,
     *,
     by_topic: bool,
 ) -> tuple[Observation, GroupLag]:

@@ -10,12 +10,12 @@ import logging
 from collections.abc import Iterable
 from concurrent.futures import Executor
 
-from flyq.broker.native.slow_clients import AnswerPressure
+from flyq.broker.native.slow_clients import SlowClientEvictor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host import process
 from flyq.host.clock import stopwatch
 from flyq.net.registry import ConnectionRegistry
-from flyq.storage.datadir.disk_reserve import DiskRoom
+from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import one
 
@@ -28,12 +28,14 @@ _DISK_SECONDS = 5.0
 class Observation:
     """`start` and `stop` on the loop; `prepare`, then `snapshots` for metrics."""
 
-    def __init__(self, counts: BrokerMetrics, workers: Executor, registry: ConnectionRegistry, room: DiskRoom) -> None:
+    def __init__(
+        self, counts: BrokerMetrics, workers: Executor, registry: ConnectionRegistry, room: DiskReserve
+    ) -> None:
         self._counts = counts
         self._workers = workers
         self._room = room
         self._loop = asyncio.get_running_loop()
-        self._pressure = AnswerPressure(registry)
+        self._pressure = SlowClientEvictor(registry)
         self._tick: asyncio.TimerHandle | None = None
         self._disk_due = 0.0
         self._collection_began = 0.0

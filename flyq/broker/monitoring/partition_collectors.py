@@ -12,7 +12,7 @@ from flyq.model.limits import MIB
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
-from flyq.storage.compaction.backlog import Outlook
+from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.telemetry.exposition import Snapshot
 
 OFFSET_INDEX = "offset"
@@ -73,7 +73,7 @@ class PartitionReadings:
         self._dirty = [
             (_labels(partition), look.ratio)
             for partition, look in zip(compacted, looks, strict=True)
-            if isinstance(look, Outlook)
+            if isinstance(look, CompactionBacklog)
         ]
         self._fresh_until = self._loop.time() + FRESH_SECONDS
 

@@ -48,11 +48,11 @@ from flyq.broker.native.handlers.produce import ProduceHandler
 from flyq.broker.native.handlers.security import security_handlers
 from flyq.broker.native.handlers.topics import AlterTopicsHandler, CreateTopicsHandler, DeleteTopicsHandler
 from flyq.broker.native.handlers.topics_described import DescribeTopicsHandler
-from flyq.broker.native.request_authorizer import Guard
+from flyq.broker.native.request_authorizer import RequestAuthorizer
 from flyq.broker.services.audited import noted
 from flyq.broker.services.creation_quotas import limited
 from flyq.broker.services.interfaces import Services
-from flyq.broker.services.security import Guards
+from flyq.broker.services.security import SecurityServices
 from flyq.model.errors import InvalidRequest, NotAuthorized, UnknownApi, UnknownBroker
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
@@ -69,12 +69,14 @@ class Pipeline:
         services: Services,
         more: Iterable[tuple[Api, Handler]] = (),
         events: RecentEvents | None = None,
-        guards: Guards | None = None,
+        guards: SecurityServices | None = None,
     ) -> None:
         """`more`: handlers of what is the whole broker's and not a part's. `events` notes what is changed."""
         self._me = services.broker_id
         self._fetch = FetchHandler(services)
-        self._guard = Guard(services.image, services.metrics, *((guards.denied,) if guards is not None else ()))
+        self._guard = RequestAuthorizer(
+            services.image, services.metrics, *((guards.denied,) if guards is not None else ())
+        )
         self.forwarding: Forwarding | None = None
         """None = there is no other broker."""
         if services.peer_calls is not None:
@@ -124,7 +126,7 @@ class Pipeline:
 
 
 def _guarded(
-    api: Api, handler: Handler, services: Services, events: RecentEvents | None, guards: Guards | None
+    api: Api, handler: Handler, services: Services, events: RecentEvents | None, guards: SecurityServices | None
 ) -> Handler:
     """Who asks for too much is noted like everybody else."""
     if guards is not None:
@@ -134,7 +136,9 @@ def _guarded(
     return handler
 
 
-def _handlers(services: Services, fetch: FetchHandler, guard: Guard) -> list[tuple[Api, Callable[[Request], Result]]]:
+def _handlers(
+    services: Services, fetch: FetchHandler, guard: RequestAuthorizer
+) -> list[tuple[Api, Callable[[Request], Result]]]:
     return [
         (apis.API_VERSIONS, ApiVersionsHandler(services)),
         (apis.METADATA, MetadataHandler(services)),
@@ -168,7 +172,7 @@ def _handlers(services: Services, fetch: FetchHandler, guard: Guard) -> list[tup
 
 
 def _group_handlers(
-    services: Services, door: GroupsDoor, guard: Guard
+    services: Services, door: GroupsDoor, guard: RequestAuthorizer
 ) -> list[tuple[Api, Callable[[Request], Result]]]:
     return [
         (apis.FIND_COORDINATOR, FindCoordinatorHandler(services, door)),

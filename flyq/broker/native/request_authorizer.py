@@ -30,7 +30,7 @@ Result: TypeAlias = Reply | Awaitable[Reply | None] | None
 Handle: TypeAlias = Callable[[Request], Result]
 
 
-class Guard:
+class RequestAuthorizer:
     """Call it with a request and who handles it. `image`: the newest metadata."""
 
     def __init__(

@@ -25,7 +25,7 @@ class _Seen(NamedTuple):
     since: float
 
 
-class AnswerPressure:
+class SlowClientEvictor:
     """Call `look` about twice a second with the loop's time."""
 
     def __init__(self, registry: ConnectionRegistry, budget: int = UNSENT_BYTE_BUDGET) -> None:

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import field
 
 from flyq.broker.cluster.raft_view import RaftView
-from flyq.broker.groups.driver import GroupShell
+from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.health_partitions import Lags
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.filesystem import Buffer
@@ -180,7 +180,7 @@ class Services(msgspec.Struct):
     """The way to other brokers; None = there are none."""
     compactor: Compactor | None = None
     """Compacts the logs of topics; None = this broker does not."""
-    groups: GroupShell | None = None
+    groups: GroupDriver | None = None
     """Members and commits of consumer groups; None = this broker takes none."""
     isolation: Isolation = field(default_factory=Isolation)
     """Runs validators that are not FlyQ's own."""

@@ -28,7 +28,7 @@ _LOOK_SECONDS = 10.0
 _WAYS = {"ok": "by password", "token": "by token", "certificate": "by certificate"}
 
 
-class Guards:
+class SecurityServices:
     """`start` once the data folder is the broker's, `stop` before it is given free."""
 
     def __init__(

@@ -13,7 +13,7 @@ from flyq.cli.admin.groups.view import layers
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import MOST_GROUPS, Asked, Sample, take_sample
 from flyq.client.admin.group_calls import GroupCalls
-from flyq.client.consumer.offset_lag import Standing
+from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
 
@@ -153,7 +153,7 @@ class Looker:
             if room <= 0:
                 return
             for tp, found in (await calls.standings(layer, timeout=room)).items():
-                if isinstance(found, Standing) and found.waiting_ms is not None:
+                if isinstance(found, OffsetLag) and found.waiting_ms is not None:
                     self._times[*ids[tp], layer[tp]] = found.waiting_ms
 
 

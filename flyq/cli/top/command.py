@@ -103,7 +103,7 @@ async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str,
     """Only of the groups that are shown."""
     from flyq.cli.admin.groups.view import group_standings, lag_seconds, positions
     from flyq.cli.common.group_names import id_bytes
-    from flyq.client.consumer.offset_lag import Standing
+    from flyq.client.consumer.offset_lag import OffsetLag
 
     names = {state.topic_id: state.topic for state in now.states}
     infos, left = [], _MOST_POSITIONS
@@ -124,7 +124,7 @@ async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str,
         if row["lag_seconds"] is None and info in infos and info is not None:
             committed = [tp for tp, offset in positions(info, names).items() if offset >= 0]
             told = [found.get((group, tp)) for tp in committed]
-            seconds = [lag_seconds(one if isinstance(one, Standing) else None, wall_ms) for one in told]
+            seconds = [lag_seconds(one if isinstance(one, OffsetLag) else None, wall_ms) for one in told]
             known = [value for value in seconds if value is not None]
             row["lag_seconds"] = max(known, default=0.0) if len(known) == len(seconds) else None
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
 from flyq.client.admin.cluster import ClusterAdmin
-from flyq.client.consumer.offset_lag import Standing, standings
+from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.model.errors import FlyqError, NotAvailable, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
@@ -59,7 +59,7 @@ class GroupCalls(ClusterAdmin):
 
     async def standings(
         self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
-    ) -> dict[TopicPartition, Standing | FlyqError]:
+    ) -> dict[TopicPartition, OffsetLag | FlyqError]:
         """How far partitions go beyond these offsets; see `standing`."""
         return await standings(self._cluster, offsets, timeout=timeout, times=times)
 

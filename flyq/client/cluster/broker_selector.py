@@ -15,7 +15,7 @@ PATIENCE = 0.5
 """Seconds after which a broker that does not answer is no longer waited for alone."""
 
 
-class Roads:
+class BrokerSelector:
     """Pure; time is an argument. `random` decides among those that are equal."""
 
     def __init__(self, random: Random, request_seconds: float) -> None:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from flyq.client.backoff import Backoff
 from flyq.client.cluster.bootstrap import Address
-from flyq.client.cluster.broker_selector import Roads
+from flyq.client.cluster.broker_selector import BrokerSelector
 from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.hedging import AllFailed, Answered, answers_of, first_of
 from flyq.client.cluster.leader_watch import LeaderWatch
@@ -82,7 +82,7 @@ class Cluster:
         self._links: dict[int, _Link] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._loop = asyncio.get_running_loop()
-        self._roads = Roads(self.random, settings.request_timeout_ms / 1000)
+        self._roads = BrokerSelector(self.random, settings.request_timeout_ms / 1000)
         self._refresher = Refresher(self)
         self.watch = LeaderWatch(self, settings.request_timeout_ms / 1000)
         self._unreachable = False

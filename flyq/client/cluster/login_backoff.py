@@ -23,7 +23,7 @@ class _Refusal(NamedTuple):
     until: float
 
 
-class LoginPauses:
+class LoginBackoff:
     """A connector around another one, for all connections of a client, whichever thread makes them. While an address
     is left alone it raises what the broker there said last."""
 

@@ -19,7 +19,7 @@ from flyq.client.cluster.leader_watch import Behind, is_leadership
 from flyq.client.cluster.metadata import PartitionView
 from flyq.client.consumer.fetch_state import FetchPlan, FetchState, Ticket
 from flyq.client.consumer.partition_state import POLICY, PartitionState
-from flyq.client.consumer.position_resolver import Upkeep
+from flyq.client.consumer.position_resolver import PositionResolver
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (
     ConnectionLost,
@@ -82,7 +82,7 @@ class Fetcher:
         self._behind = Behind()
         self._told_at = -_TELL_SECONDS
         self._closed = False
-        self.upkeep = Upkeep(cluster, self.state, self._policy, self._changed_by_upkeep)
+        self.upkeep = PositionResolver(cluster, self.state, self._policy, self._changed_by_upkeep)
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
 

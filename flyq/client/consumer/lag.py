@@ -8,7 +8,7 @@ import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import first_error
-from flyq.client.consumer.offset_lag import Standing, standings
+from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.host.clock import SystemClock
 from flyq.model.ids import TopicPartition
 
@@ -31,10 +31,10 @@ async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> d
     found = await standings(cluster, positions, timeout=LAG_TIMEOUT)
     first_error(found)
     now = SystemClock().wall_ms()
-    return {tp: _lag(standing, positions[tp], now) for tp, standing in found.items() if isinstance(standing, Standing)}
+    return {tp: _lag(standing, positions[tp], now) for tp, standing in found.items() if isinstance(standing, OffsetLag)}
 
 
-def _lag(standing: Standing, position: int, now_ms: int) -> Lag:
+def _lag(standing: OffsetLag, position: int, now_ms: int) -> Lag:
     seconds = 0.0 if not standing.lag else None
     if standing.lag and standing.waiting_ms is not None:
         seconds = max(0, now_ms - standing.waiting_ms) / 1000

@@ -27,7 +27,7 @@ _LARGEST_INFLATED = 32 * MIB
 _ROUNDS = 100
 
 
-class Standing(msgspec.Struct, frozen=True):
+class OffsetLag(msgspec.Struct, frozen=True):
     """Of an offset in a partition that has `start` to `end` (exclusive). `lag` counts offsets, `waiting_ms` is the
     timestamp of the first record at or behind the offset: None at the end, or where it cannot be told."""
 
@@ -39,7 +39,7 @@ class Standing(msgspec.Struct, frozen=True):
 
 async def standings(
     cluster: Cluster, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
-) -> dict[TopicPartition, Standing | FlyqError]:
+) -> dict[TopicPartition, OffsetLag | FlyqError]:
     """The standing of each offset, or why it cannot be told. An offset that has gone from the log counts as the
     log's start. `timeout` in seconds; `times` False leaves `waiting_ms` out."""
     look = _Look(cluster, offsets, times)
@@ -63,7 +63,7 @@ class _Look:
     """The rounds of one call: each asks for one batch of every partition that is not told yet."""
 
     def __init__(self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool) -> None:
-        self.found: dict[TopicPartition, Standing | FlyqError] = {}
+        self.found: dict[TopicPartition, OffsetLag | FlyqError] = {}
         self.taken = 0
         self.progress = False
         self._cluster = cluster
@@ -90,9 +90,9 @@ class _Look:
 
     def _take(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
         offset, known = self._at[tp], self.found.get(tp)
-        if not isinstance(known, Standing):
+        if not isinstance(known, OffsetLag):
             lag = max(0, result.high_watermark - offset)
-            known = Standing(max(0, result.log_start_offset), result.high_watermark, lag)
+            known = OffsetLag(max(0, result.log_start_offset), result.high_watermark, lag)
             self.progress = True
         if offset >= result.high_watermark or not self._times:
             self._done(tp, known)
@@ -116,13 +116,13 @@ class _Look:
             return
         start, end = int(details["start"]), int(details["end"])
         if self._at[tp] < start:
-            self.found[tp] = Standing(start, end, max(0, end - start))
+            self.found[tp] = OffsetLag(start, end, max(0, end - start))
             self._at[tp] = start
             self.progress = True
         else:
-            self._done(tp, Standing(start, end, 0))
+            self._done(tp, OffsetLag(start, end, 0))
 
-    def _done(self, tp: TopicPartition, found: Standing | FlyqError) -> None:
+    def _done(self, tp: TopicPartition, found: OffsetLag | FlyqError) -> None:
         if not isinstance(found, FlyqError) or tp not in self.found:
             self.found[tp] = found
         self._open.discard(tp)

@@ -26,7 +26,7 @@ from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
 _LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is tried again
 
 
-class Upkeep:
+class PositionResolver:
     """`policy` is where to go when an offset is gone (None = nowhere); `on_change` is called after every round."""
 
     def __init__(

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from flyq.client.consumer.partition_state import PartitionState
-from flyq.client.group.commit_tracker import GapFree
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.member import PartitionKey
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.ids import TopicPartition
 
 
-class Holding:
+class AssignedPartition:
     """One partition, from when it is given until it is given back or lost. `index`: of the entry that a consumer
     without membership replaces. `state` None: where it begins is not known yet. `at_work`: records that the handlers of
     `run` are at, `top` the last of those that they have begun. `ready`: records may be handed out. `resume`: where it
@@ -47,7 +47,7 @@ class Holding:
         self.handed: OffsetAndMetadata | None = None
         self.done: OffsetAndMetadata | None = None
         self.committed: OffsetAndMetadata | None = None
-        self.tracker: GapFree | None = None
+        self.tracker: CommitTracker | None = None
         self.at_work = 0
         self.top = -1
         self.ready = False
@@ -126,21 +126,21 @@ class Holding:
         return oldest is None or oldest > self.top
 
 
-class Holdings:
+class AssignmentState:
     """All of a consumer, by partition and by key. Those that were asked back stay until they are released."""
 
     def __init__(self) -> None:
-        self.by_key: dict[PartitionKey, Holding] = {}
-        self.by_tp: dict[TopicPartition, Holding] = {}
-        self.in_hand: dict[Holding, None] = {}
+        self.by_key: dict[PartitionKey, AssignedPartition] = {}
+        self.by_tp: dict[TopicPartition, AssignedPartition] = {}
+        self.in_hand: dict[AssignedPartition, None] = {}
         self.lost_in_hand: dict[TopicPartition, None] = {}
         """Partitions that were lost with records in the user's hands, or done and not committed."""
 
-    def add(self, holding: Holding) -> None:
+    def add(self, holding: AssignedPartition) -> None:
         """It was given."""
         self.by_key[holding.key] = holding
 
-    def place(self, holding: Holding, tp: TopicPartition, state: PartitionState) -> None:
+    def place(self, holding: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
         """It is read from now on."""
         holding.tp, holding.state = tp, state
         self.by_tp[tp] = holding
@@ -149,17 +149,17 @@ class Holdings:
         """Start over in a manually assigned partition whose topic has a new id."""
         if (old := self.of(state)) is not None:
             self.remove([old], lost=False)
-            new = Holding((state.topic_id, state.tp.partition), 0)
+            new = AssignedPartition((state.topic_id, state.tp.partition), 0)
             new.ready = True
             self.add(new)
             self.place(new, state.tp, state)
 
-    def matching(self, serials: Mapping[PartitionKey, int]) -> list[Holding]:
+    def matching(self, serials: Mapping[PartitionKey, int]) -> list[AssignedPartition]:
         """Those of exactly these adoptions."""
         found = (self.by_key.get(key) for key in serials)
         return [h for h in found if h is not None and h.serial == serials[h.key]]
 
-    def remove(self, holdings: Iterable[Holding], *, lost: bool) -> None:
+    def remove(self, holdings: Iterable[AssignedPartition], *, lost: bool) -> None:
         """They were released, or are lost."""
         for holding in holdings:
             if self.by_key.get(holding.key) is holding:
@@ -172,7 +172,7 @@ class Holdings:
             holding.handed = None
             holding.gone = True
 
-    def of(self, state: PartitionState) -> Holding | None:
+    def of(self, state: PartitionState) -> AssignedPartition | None:
         """The holding that is read through this state."""
         holding = self.by_tp.get(state.tp)
         return holding if holding is not None and holding.state is state else None
@@ -186,10 +186,10 @@ class Holdings:
         self.in_hand.clear()
         return True
 
-    def due(self) -> dict[Holding, OffsetAndMetadata]:
+    def due(self) -> dict[AssignedPartition, OffsetAndMetadata]:
         """What is done and not committed. Where a partition began without a committed offset, that place counts too:
         else whoever gets it next would begin somewhere else, and skip what came between."""
-        due: dict[Holding, OffsetAndMetadata] = {}
+        due: dict[AssignedPartition, OffsetAndMetadata] = {}
         for holding in self.by_key.values():
             holding.tracked()
             holding.began()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from flyq.client.group.assignment import Holding
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import CommitFailed, OffsetOutOfRange, UsageError
 from flyq.model.ids import TopicPartition
@@ -23,7 +23,7 @@ def checked_offset(offset: object) -> OffsetAndMetadata:
     return found
 
 
-def beyond_what_was_read(wanted: Mapping[Holding, OffsetAndMetadata]) -> dict[TopicPartition, int]:
+def beyond_what_was_read(wanted: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
     """Offsets that may be past the end, for all that this consumer knows: ends are to be asked for."""
     return {
         holding.tp: at.offset

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import deque
 
 
-class GapFree:
+class CommitTracker:
     """Of one partition. `committable` is the offset that a commit may name (None = nothing is finished yet), and
     `leader_epoch` that of the record before it."""
 

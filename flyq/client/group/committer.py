@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.group.assignment import Holding
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.membership import Stamp
 from flyq.client.group.offsets import as_partition, send_commit
@@ -26,8 +26,8 @@ from flyq.protocol.messages.offset import OffsetCommitRequest, OffsetCommitResul
 
 _GONE = (UnknownMember, FencedMember, StaleMemberEpoch, NotOwner)
 
-Wanted = Mapping[Holding, OffsetAndMetadata]
-Outcome = dict[Holding, FlyqError | None]
+Wanted = Mapping[AssignedPartition, OffsetAndMetadata]
+Outcome = dict[AssignedPartition, FlyqError | None]
 Results = dict[PartitionKey, OffsetCommitResult | FlyqError]
 
 
@@ -42,7 +42,7 @@ class Committer:
         self._stamp = stamp
         self._is_member = is_member
         self._loop = asyncio.get_running_loop()
-        self._next: dict[Holding, OffsetAndMetadata] = {}
+        self._next: dict[AssignedPartition, OffsetAndMetadata] = {}
         self._answer: asyncio.Future[Outcome] | None = None
         self._sent: asyncio.Future[Outcome] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -111,7 +111,7 @@ class Committer:
         whatever it has committed counts as done, and is named (O1): that is replaced. What somebody else has committed
         is a conflict again."""
         results = await self._ask(stamp._replace(seq=1), wanted, deadline)
-        own: dict[Holding, OffsetAndMetadata] = {}
+        own: dict[AssignedPartition, OffsetAndMetadata] = {}
         for holding, offset in wanted.items():
             if isinstance(there := results[holding.key], OffsetCommitResult):
                 holding.index = there.index
@@ -124,7 +124,9 @@ class Committer:
         return await send_commit(self._cluster, request, deadline)
 
 
-def _judged(holding: Holding, offset: OffsetAndMetadata, result: OffsetCommitResult | FlyqError) -> FlyqError | None:
+def _judged(
+    holding: AssignedPartition, offset: OffsetAndMetadata, result: OffsetCommitResult | FlyqError
+) -> FlyqError | None:
     if isinstance(result, _GONE):
         return _too_late(holding, result.message)
     if isinstance(result, OffsetConflict):
@@ -139,7 +141,7 @@ def _judged(holding: Holding, offset: OffsetAndMetadata, result: OffsetCommitRes
     return None
 
 
-def _too_late(holding: Holding, why: str) -> CommitFailed:
+def _too_late(holding: AssignedPartition, why: str) -> CommitFailed:
     return CommitFailed(
         f"{holding.tp} cannot be committed: {why} Its records after the committed offset go to another member. Was a "
         "record held for longer than max_poll_interval_ms, or the process stopped for longer than a session?"

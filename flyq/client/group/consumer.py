@@ -19,12 +19,12 @@ from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.groupless import Handler
 from flyq.client.consumer.partition_state import Reset
 from flyq.client.consumer.pending_records import Chunk, Gathered
-from flyq.client.group.assignment import Holding
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.commit_checks import beyond_what_was_read, checked_offset, refuse_lost, refuse_past_end
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.offsets import as_offset, fetch_committed
 from flyq.client.group.runner import Runner, RunSettings
-from flyq.client.group.session import GroupLife
+from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerBatch, ConsumerRecord, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings, GroupSettings
@@ -56,7 +56,7 @@ class GroupConsumer(Consumer):
         """Set to False before `start`, with `enable_auto_commit=False`, to read without changing a group's offsets."""
         self._heartbeats = heartbeats
         self._listener = listener
-        self._in_group: GroupLife | None = None
+        self._in_group: GroupSession | None = None
         self._runner: Runner | None = None
         self._closing: asyncio.Task[None] | None = None
 
@@ -88,7 +88,7 @@ class GroupConsumer(Consumer):
         if self._fetcher is not None or self._closed:
             raise UsageError("a consumer is started once")
         self._fetcher = Fetcher(self._cluster, self.settings)
-        self._in_group = GroupLife(
+        self._in_group = GroupSession(
             self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
         )
         self._in_group.stores_start &= self.stores_start_offsets
@@ -184,7 +184,7 @@ class GroupConsumer(Consumer):
         when one is past its partition's end; nothing is committed then."""
         self._cluster.check_loop()
         life = self._life
-        wanted: dict[Holding, OffsetAndMetadata] = {}
+        wanted: dict[AssignedPartition, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []
         if offsets is None:
             life.finish()
@@ -286,7 +286,7 @@ class GroupConsumer(Consumer):
                 self._fetcher.state.move(state, done.offset)
         self._fetcher.changed()
 
-    async def _poll(self, limit: int) -> dict[Holding, list[ConsumerRecord]]:
+    async def _poll(self, limit: int) -> dict[AssignedPartition, list[ConsumerRecord]]:
         """For `run`: records that are nobody's yet."""
         found = Gathered()
         await self._gather(found, limit, None, only_first=True)
@@ -318,7 +318,7 @@ class GroupConsumer(Consumer):
                 if state.generation != generation or chunk.at != at:
                     break  # sought, paused, reset, taken away; or another call went on with the batch
 
-    def _in_hand(self, holding: Holding, first_offset: int, last: ConsumerRecord) -> None:
+    def _in_hand(self, holding: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
         life = self._life
         holding.hand_out(first_offset, last.offset + 1, last.leader_epoch)
         life.holdings.in_hand[holding] = None
@@ -345,10 +345,10 @@ class GroupConsumer(Consumer):
             kept[holding.tp] = records
         return kept
 
-    def _still_mine(self, found: _Records) -> dict[Holding, list[ConsumerRecord]]:
+    def _still_mine(self, found: _Records) -> dict[AssignedPartition, list[ConsumerRecord]]:
         """What may be handed out at this moment (O3): a call may have waited since it took them. The others are read
         again, should their partitions stay here."""
-        kept: dict[Holding, list[ConsumerRecord]] = {}
+        kept: dict[AssignedPartition, list[ConsumerRecord]] = {}
         for tp, records in found.items():
             holding = self._life.holdings.by_tp.get(tp)
             if holding is None or holding.state is None:
@@ -393,7 +393,7 @@ class GroupConsumer(Consumer):
             self._life.check()
 
     @property
-    def _life(self) -> GroupLife:
+    def _life(self) -> GroupSession:
         if self._in_group is None:
             raise UsageError("the consumer is not started; use it in `async with`, or await start()")
         return self._in_group

@@ -18,7 +18,7 @@ from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.partition_state import POLICY, Reset
 from flyq.client.events import log
 from flyq.client.group import start_offsets
-from flyq.client.group.assignment import Holding, Holdings
+from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Progress, Taken, Trouble
@@ -42,7 +42,7 @@ class Rebalance:
         fetcher: Fetcher,
         settings: ConsumerSettings,
         group: GroupSettings,
-        holdings: Holdings,
+        holdings: AssignmentState,
         membership: Membership,
         committer: Committer,
         listener: Any,
@@ -61,7 +61,7 @@ class Rebalance:
         self._progress = ASSIGNING
         self._troubled = False
         self._seeks: dict[PartitionKey, int] = {}
-        self._unstored: set[Holding] = set()
+        self._unstored: set[AssignedPartition] = set()
         self._cluster = cluster
         self._fetcher = fetcher
         self._policy = POLICY[settings.auto_offset_reset]
@@ -177,12 +177,12 @@ class Rebalance:
     # -- given -----------------------------------------------------------------------------------------------
 
     def _given(self, event: Given) -> None:
-        new = [Holding(key, serial) for key, serial in sorted(event.partitions.items())]
+        new = [AssignedPartition(key, serial) for key, serial in sorted(event.partitions.items())]
         for holding in new:
             self._holdings.add(holding)
         self.spawn(self._begin(new))
 
-    async def _begin(self, new: list[Holding]) -> None:
+    async def _begin(self, new: list[AssignedPartition]) -> None:
         """Learn where the group stands in them, and begin; asked until it is known, as long as they are held."""
         tries, told = 0, False
         while wanted := [h for h in new if not h.gone and not h.revoked and h.tp is None]:
@@ -221,7 +221,10 @@ class Rebalance:
         return names
 
     async def _place(
-        self, new: list[Holding], names: dict[PartitionKey, str], found: dict[PartitionKey, CommittedPartition]
+        self,
+        new: list[AssignedPartition],
+        names: dict[PartitionKey, str],
+        found: dict[PartitionKey, CommittedPartition],
     ) -> None:
         for holding in new:
             tp = TopicPartition(names[holding.key], holding.key[1])
@@ -240,7 +243,7 @@ class Rebalance:
             holding.ready = True
         self.settle()
 
-    async def _store_start(self, waiting: list[Holding]) -> None:
+    async def _store_start(self, waiting: list[AssignedPartition]) -> None:
         """Store the start offsets that could not be stored when the consumer subscribed."""
         while waiting:
             offsets = {h: h.state.moved_to for h in waiting if h.state is not None and h.state.reset is None}
@@ -254,7 +257,7 @@ class Rebalance:
             self._unstored -= offsets.keys()
             self.settle()
 
-    def _read(self, holding: Holding, tp: TopicPartition, entry: CommittedPartition) -> None:
+    def _read(self, holding: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
         """Begin fetching. A partition newer than the subscription starts at its beginning, also on older brokers."""
         state = self._fetcher.state
         chosen = {other: s.topic_id for other, s in state.partitions.items() if other != tp}
@@ -272,7 +275,7 @@ class Rebalance:
 
     # -- asked back, and lost --------------------------------------------------------------------------------
 
-    def _unread(self, gone: list[Holding]) -> None:
+    def _unread(self, gone: list[AssignedPartition]) -> None:
         """Hand nothing more out of these."""
         for holding in gone:
             self._seeks.pop(holding.key, None)
@@ -280,7 +283,7 @@ class Rebalance:
         left = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
         self._fetcher.state.assign(left.items(), None)
 
-    def _asked(self, back: list[Holding]) -> None:
+    def _asked(self, back: list[AssignedPartition]) -> None:
         back = [holding for holding in back if not holding.revoked]
         for holding in back:
             holding.tracked()
@@ -290,7 +293,7 @@ class Rebalance:
         if back:
             self.spawn(self._release(back))
 
-    async def _release(self, back: list[Holding]) -> None:
+    async def _release(self, back: list[AssignedPartition]) -> None:
         """Finish, let the listener finish, commit, give back; whatever fails on the way, they are given back."""
         placed = [holding for holding in back if holding.tp is not None]
         try:
@@ -309,7 +312,7 @@ class Rebalance:
             self._emit("partitions_revoked", f"gave back {shown}", partitions=[str(h.tp) for h in placed])
         self.settle()
 
-    async def commit_due(self, some: Iterable[Holding] | None = None) -> None:
+    async def commit_due(self, some: Iterable[AssignedPartition] | None = None) -> None:
         """Commit what is done (of these), if the consumer commits by itself. What is refused is told, not raised."""
         if not self.commits_itself:
             return
@@ -318,14 +321,14 @@ class Rebalance:
         if due:
             self.report(await self._committer.commit(due))
 
-    def report(self, outcome: dict[Holding, FlyqError | None]) -> None:
+    def report(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
         """Tell what could not be committed."""
         for holding, error in outcome.items():
             if error is not None:
                 where = {} if holding.tp is None else {"topic": holding.tp.topic, "partition": holding.tp.partition}
                 self._emit("commit_failed", error.message, error=type(error).__name__, **where)
 
-    def _taken(self, lost: list[Holding], reason: str) -> None:
+    def _taken(self, lost: list[AssignedPartition], reason: str) -> None:
         placed = [holding for holding in lost if holding.tp is not None]
         self._unread(lost)
         self._holdings.remove(lost, lost=True)
@@ -334,7 +337,7 @@ class Rebalance:
             self._emit("partitions_lost", f"lost {shown}: {reason}", partitions=[str(h.tp) for h in placed])
             self.spawn(self._tell("on_partitions_lost", placed))
 
-    async def _tell(self, name: str, holdings: list[Holding]) -> None:
+    async def _tell(self, name: str, holdings: list[AssignedPartition]) -> None:
         """Call the listener; its mistakes are logged."""
         if self._listener is None:
             return

@@ -23,11 +23,11 @@ from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.groupless import Handler
 from flyq.client.events import log
-from flyq.client.group.assignment import Holding
-from flyq.client.group.commit_tracker import GapFree
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.dead_letters import DeadLetters
-from flyq.client.group.scheduler import Lanes
-from flyq.client.group.session import GroupLife
+from flyq.client.group.scheduler import KeyedScheduler
+from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
@@ -54,8 +54,8 @@ class RunSettings(NamedTuple):
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Item:
-    holding: Holding
-    tracker: GapFree
+    holding: AssignedPartition
+    tracker: CommitTracker
     record: ConsumerRecord
 
     @property
@@ -70,8 +70,8 @@ class Runner:
     def __init__(
         self,
         cluster: Cluster,
-        life: GroupLife,
-        poll: Callable[[int], Awaitable[dict[Holding, list[ConsumerRecord]]]],
+        life: GroupSession,
+        poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
         handler: Handler,
         settings: RunSettings,
     ) -> None:
@@ -95,7 +95,7 @@ class Runner:
         self._handler = handler
         self._settings = settings
         self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic)
-        self._lanes: Lanes[_Item] = Lanes(settings.concurrency)
+        self._lanes: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
         self._most = max(1_000, 16 * settings.concurrency)
         """Records that were read and are not committable: so many are read again after a crash, at most."""
         self._loop = asyncio.get_running_loop()
@@ -106,7 +106,7 @@ class Runner:
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
         self._ending = False
-        self._abandoned: set[tuple[GapFree, Hashable]] = set()
+        self._abandoned: set[tuple[CommitTracker, Hashable]] = set()
         """Lanes with a record that will not finish in this run: their later records must not start."""
         self._warn_if_plain = settings.concurrency > 1
         self._again: asyncio.TimerHandle | None = None
@@ -217,12 +217,12 @@ class Runner:
         trackers = [h.tracker for h in self._life.holdings.by_key.values() if h.tracker is not None]
         return max(self._lanes.waiting + self._lanes.at_work, sum(map(len, trackers)))
 
-    def _take(self, holding: Holding, records: list[ConsumerRecord]) -> None:
+    def _take(self, holding: AssignedPartition, records: list[ConsumerRecord]) -> None:
         holding.goes_on()
         tracker = holding.tracker
         if tracker is None or tracker.last >= records[0].offset:  # the user has sought back
             holding.begins_at(records[0].offset)
-            tracker = holding.tracker = GapFree()
+            tracker = holding.tracker = CommitTracker()
             holding.top = -1
         for record in records:
             tracker.added(record.offset)

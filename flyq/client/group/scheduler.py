@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 
-class Lanes(Generic[T]):
+class KeyedScheduler(Generic[T]):
     """At most `concurrency` items at work at once. Lanes take turns."""
 
     def __init__(self, concurrency: int) -> None:

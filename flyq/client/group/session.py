@@ -14,7 +14,7 @@ from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.partition_state import POLICY, Reset
 from flyq.client.group import start_offsets
-from flyq.client.group.assignment import Holding, Holdings
+from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.member import GroupMember, PartitionKey
@@ -33,7 +33,7 @@ _COMMIT_SHARE = 0.7
 """Of the time to close: for the listener and the last commit; the rest is for leaving."""
 
 
-class GroupLife:
+class GroupSession:
     """See the module. `topics` empty: without membership (then partitions are given by `assign`)."""
 
     def __init__(
@@ -45,7 +45,7 @@ class GroupLife:
         heartbeats: Heartbeats,
         listener: Any,
     ) -> None:
-        self.holdings = Holdings()
+        self.holdings = AssignmentState()
         fetcher.upkeep.on_recreated = self.holdings.recreated
         self.membership: Membership | None = None
         self.rebalance: Rebalance | None = None
@@ -159,7 +159,7 @@ class GroupLife:
         if gone and self.commits_itself:
             due = self.holdings.due()
             await self._commit({h: due[h] for h in gone if h in due})
-        new = {tp: Holding((topic_id, tp.partition), 0) for tp, topic_id in wanted.items()}
+        new = {tp: AssignedPartition((topic_id, tp.partition), 0) for tp, topic_id in wanted.items()}
         new = {tp: h for tp, h in new.items() if tp not in self.holdings.by_tp or self.holdings.by_tp[tp] in gone}
         await self._store_start({tp: wanted[tp] for tp in new})
         found = await fetch_committed(self._cluster, self._group.group_id, [h.key for h in new.values()])
@@ -186,13 +186,13 @@ class GroupLife:
 
     # -- records ---------------------------------------------------------------------------------------------
 
-    def may_hand_out(self, holding: Holding) -> bool:
+    def may_hand_out(self, holding: AssignedPartition) -> bool:
         """O3."""
         if not holding.ready or holding.gone or holding.revoked:
             return False
         return self.membership is None or self.membership.may_hand_out(holding.key, holding.serial)
 
-    def may_finish(self, holding: Holding) -> bool:
+    def may_finish(self, holding: AssignedPartition) -> bool:
         """May what comes before records that are done already be done, too, though the partition is asked back?"""
         if not holding.ready or holding.gone:
             return False
@@ -241,7 +241,7 @@ class GroupLife:
         """What is done; what is refused is told, not raised."""
         await self._commit(self.holdings.due())
 
-    async def _commit(self, due: Mapping[Holding, Any]) -> None:
+    async def _commit(self, due: Mapping[AssignedPartition, Any]) -> None:
         outcome = await self.committer.commit(due) if due else {}
         if self.rebalance is not None:
             self.rebalance.report(outcome)

@@ -15,7 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
 from flyq.client.consumer.fetch_state import FetchState
 from flyq.client.consumer.partition_state import POLICY, Reset
-from flyq.client.group.assignment import Holding
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.offsets import as_offset, fetch_committed, send_commit
 from flyq.model.errors import FlyqError, OffsetConflict
@@ -58,7 +58,9 @@ async def store(cluster: Cluster, group: bytes, offsets: Mapping[PartitionKey, i
     return stored
 
 
-def set_position(fetch: FetchState, holding: Holding, entry: CommittedPartition, fallback: Reset | None) -> None:
+def set_position(
+    fetch: FetchState, holding: AssignedPartition, entry: CommittedPartition, fallback: Reset | None
+) -> None:
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = holding.state
     assert state is not None

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from flyq.client.producer.queues import PartitionQueue
 
 
-class Road:
+class InFlightRequests:
     """To one broker. What waits has no other way until somebody lets it go on."""
 
     __slots__ = ("in_flight", "waiting")

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cooperative_yield import Breath
+from flyq.client.cooperative_yield import CooperativeYield
 from flyq.client.event_loop import LoopOwner, check_loop
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer import bulk
@@ -81,7 +81,7 @@ class Producer:
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._closing = False
         self._end: asyncio.Task[None] | None = None
-        self._breath = Breath()
+        self._breath = CooperativeYield()
         self._breath_at = 0.0
 
     async def __aenter__(self) -> Producer:

@@ -17,7 +17,7 @@ from flyq.client.producer.batch import Batch
 from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_copies
 from flyq.client.producer.failover import Failover, Outstanding
 from flyq.client.producer.identity import IdentitySource
-from flyq.client.producer.in_flight import Road, hold
+from flyq.client.producer.in_flight import InFlightRequests, hold
 from flyq.client.producer.queues import PartitionQueue
 from flyq.client.producer.topics import Topics
 from flyq.client.settings import ProducerSettings
@@ -60,7 +60,7 @@ class Sender:
         sequencer = machine.sequencer
         self._identity = IdentitySource(cluster, sequencer, self._identified) if sequencer is not None else None
         self._failover = Failover(cluster.watch, machine, self._report, self._go_on)
-        self._roads: dict[int, Road] = {}
+        self._roads: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.Handle | None = None
@@ -209,7 +209,7 @@ class Sender:
             for queue in queues:
                 queue.retry_at = connection.throttled_until
             return
-        road = self._roads.setdefault(broker_id, Road())
+        road = self._roads.setdefault(broker_id, InFlightRequests())
         at = 0
         while at < len(queues):
             if road.in_flight >= self._max_in_flight:
@@ -218,7 +218,9 @@ class Sender:
                 return
             at = self._send_one(road, connection, queues, at, now)
 
-    def _send_one(self, road: Road, connection: Connection, queues: list[PartitionQueue], at: int, now: float) -> int:
+    def _send_one(
+        self, road: InFlightRequests, connection: Connection, queues: list[PartitionQueue], at: int, now: float
+    ) -> int:
         """One request with as many queues from `at` on as fit. Returns the first that is left."""
         room = min(self._max_request, connection.hello.max_payload)
         partitions: list[ProducePartition] = []
@@ -257,7 +259,9 @@ class Sender:
             self._start(road, request, ProduceRequest(partitions, self._acks, self._timeout_ms), payload)
         return at
 
-    def _start(self, road: Road, request: Outstanding, message: ProduceRequest, payload: list[Buffer]) -> None:
+    def _start(
+        self, road: InFlightRequests, request: Outstanding, message: ProduceRequest, payload: list[Buffer]
+    ) -> None:
         connection = request.connection
         answer = connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0)
         road.in_flight += 1
@@ -289,7 +293,7 @@ class Sender:
 
     # -- answers ------------------------------------------------------------------------------------------
 
-    def _sent(self, road: Road, request: Outstanding, task: asyncio.Task[None]) -> None:
+    def _sent(self, road: InFlightRequests, request: Outstanding, task: asyncio.Task[None]) -> None:
         """acks=0: the socket has taken it all, or is gone."""
         error = ClientClosed() if task.cancelled() else task.exception()
         for _, queue, _ in request.waiting():
@@ -301,7 +305,9 @@ class Sender:
                 self._report(self._machine.failed(queue, final, unknown=True, now=now, retry=False))
         self._after(road)
 
-    def _answered(self, road: Road, request: Outstanding, answer: asyncio.Future[tuple[Message, memoryview]]) -> None:
+    def _answered(
+        self, road: InFlightRequests, request: Outstanding, answer: asyncio.Future[tuple[Message, memoryview]]
+    ) -> None:
         self._requests.pop(request, None)
         error = ConnectionLost("the call was given up") if answer.cancelled() else answer.exception()
         if error is None:
@@ -339,7 +345,7 @@ class Sender:
             self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.seek(queue, request.broker, epoch, error)
 
-    def _after(self, road: Road) -> None:
+    def _after(self, road: InFlightRequests) -> None:
         road.in_flight -= 1
         road.go_on()
         if not self._stopped:

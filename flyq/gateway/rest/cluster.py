@@ -11,7 +11,7 @@ from typing import Any
 
 from aiohttp import web
 
-from flyq.gateway.dispatcher import Asking, number
+from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import error_body, json_answer, whole
 from flyq.model import reasons as codes
 from flyq.model.errors import FlyqError
@@ -30,7 +30,7 @@ _DAY_SECONDS = 86_400
 class RestCluster:
     """The handlers of `/v1/cluster...`, `/v1/history` and `/v1/activity`."""
 
-    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._ask = ask
         self._wall_ms = wall_ms
 

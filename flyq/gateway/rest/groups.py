@@ -13,7 +13,7 @@ from aiohttp import web
 
 from flyq.broker.groups.lag import MOST_HOLES
 from flyq.broker.monitoring.history import together
-from flyq.gateway.dispatcher import Asking
+from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_answer
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.limits import MAX_GROUP_ID
@@ -32,7 +32,7 @@ AT_ONCE = 16
 class RestGroups:
     """The handlers of `/v1/groups...`."""
 
-    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._ask = ask
         self._wall_ms = wall_ms
 

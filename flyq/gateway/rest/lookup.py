@@ -7,7 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
-from flyq.gateway.dispatcher import Asking, partition_of
+from flyq.gateway.dispatcher import RequestDispatcher, partition_of
 from flyq.gateway.responses import json_answer
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, error_from_code
@@ -25,7 +25,7 @@ _SECONDS = 2.0
 class RestLookup:
     """The handler is `find`. `ask` sends a request through the pipeline and gives back answer and payload."""
 
-    def __init__(self, ask: Asking) -> None:
+    def __init__(self, ask: RequestDispatcher) -> None:
         self._ask = ask
 
     def routes(self) -> list[web.RouteDef]:

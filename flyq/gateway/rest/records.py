@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
-from flyq.gateway.dispatcher import Asking, number, partition_of
+from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of
 from flyq.gateway.responses import json_answer
 from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
 from flyq.host.filesystem import Buffer
@@ -47,7 +47,7 @@ class _Place(NamedTuple):
 class RestRecords:
     """The handler is `records`."""
 
-    def __init__(self, ask: Asking, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._ask = ask
         self._wall_ms = wall_ms
         self._gate = asyncio.Semaphore(_AT_ONCE)

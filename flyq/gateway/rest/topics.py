@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from flyq.gateway.dispatcher import Asking, broker_of
+from flyq.gateway.dispatcher import RequestDispatcher, broker_of
 from flyq.gateway.responses import json_answer, whole
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.groups import RestGroups
@@ -37,7 +37,7 @@ class Rest:
     """The handlers of `/v1/...`."""
 
     def __init__(self, handler: Handler, wall_ms: Callable[[], int]) -> None:
-        self._asking = Asking(handler)
+        self._asking = RequestDispatcher(handler)
         self._parts = (
             RestCluster(self._asking, wall_ms),
             RestGroups(self._asking, wall_ms),

@@ -12,7 +12,7 @@ from zlib import crc32
 
 import msgspec
 
-from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
 
 OFFSETS_TOPIC = "__consumer_offsets"
@@ -58,11 +58,11 @@ class MemberState(msgspec.Struct, frozen=True):
     away: bool = False
 
 
-NO_MEMBERS: Buckets[bytes, MemberState] = Buckets()
-NO_NAMES: Buckets[bytes, bytes] = Buckets()
-NO_OWNERS: Buckets[PartitionKey, bytes] = Buckets()
-NO_OFFSETS: Buckets[PartitionKey, OffsetEntry] = Buckets()
-NO_DELETED_TOPICS: Buckets[str, tuple[int, int]] = Buckets()
+NO_MEMBERS: PersistentMap[bytes, MemberState] = PersistentMap()
+NO_NAMES: PersistentMap[bytes, bytes] = PersistentMap()
+NO_OWNERS: PersistentMap[PartitionKey, bytes] = PersistentMap()
+NO_OFFSETS: PersistentMap[PartitionKey, OffsetEntry] = PersistentMap()
+NO_DELETED_TOPICS: PersistentMap[str, tuple[int, int]] = PersistentMap()
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 
 
@@ -71,13 +71,13 @@ class GroupState(msgspec.Struct, frozen=True):
     `emptied_ms`: when the last member went; 0 = there never was one. `deleted_topics`: name -> (topic id, time of
     deletion) of the topics that the group consumed and that have not been recreated."""
 
-    members: Buckets[bytes, MemberState] = NO_MEMBERS
-    offsets: Buckets[PartitionKey, OffsetEntry] = NO_OFFSETS
-    owners: Buckets[PartitionKey, bytes] = NO_OWNERS
-    instances: Buckets[bytes, bytes] = NO_NAMES
+    members: PersistentMap[bytes, MemberState] = NO_MEMBERS
+    offsets: PersistentMap[PartitionKey, OffsetEntry] = NO_OFFSETS
+    owners: PersistentMap[PartitionKey, bytes] = NO_OWNERS
+    instances: PersistentMap[bytes, bytes] = NO_NAMES
     configs: Mapping[str, str] = NO_CONFIGS
     emptied_ms: int = 0
-    deleted_topics: Buckets[str, tuple[int, int]] = NO_DELETED_TOPICS
+    deleted_topics: PersistentMap[str, tuple[int, int]] = NO_DELETED_TOPICS
 
     def subscribes_to(self, topic: str) -> bool:
         """Whether any member subscribes to the topic."""
@@ -101,7 +101,7 @@ class OffsetsPartition(msgspec.Struct, frozen=True):
     leader_epoch: int
     next_offset: int = 0
     epochs: tuple[tuple[int, int], ...] = ()
-    groups: Buckets[bytes, GroupState] = Buckets()
+    groups: PersistentMap[bytes, GroupState] = PersistentMap()
     tombstones: Tombstones = NO_TOMBSTONES
     size: int = 0
 

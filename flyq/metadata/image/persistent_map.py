@@ -19,7 +19,7 @@ MOST = 48
 STEP = 8
 
 
-class Buckets(Generic[K, V]):
+class PersistentMap(Generic[K, V]):
     """See the module. Values are never None."""
 
     __slots__ = ("_count", "_slots")
@@ -30,7 +30,7 @@ class Buckets(Generic[K, V]):
         self._slots = _spread(found.items(), _width(len(found), 1))
 
     @classmethod
-    def _made(cls, slots: tuple[dict[K, V], ...], count: int) -> Buckets[K, V]:
+    def _made(cls, slots: tuple[dict[K, V], ...], count: int) -> PersistentMap[K, V]:
         made = cls.__new__(cls)
         made._slots, made._count = slots, count
         return made
@@ -72,7 +72,7 @@ class Buckets(Generic[K, V]):
     def __eq__(self, other: object) -> bool:
         if self is other:
             return True
-        if not isinstance(other, Buckets):
+        if not isinstance(other, PersistentMap):
             return NotImplemented
         return self._count == other._count and all(other.get(key) == value for key, value in self.items())
 
@@ -81,7 +81,7 @@ class Buckets(Generic[K, V]):
     def __repr__(self) -> str:
         return f"Buckets({dict(self.items())!r})"
 
-    def changed(self, changes: Mapping[K, V | None]) -> Buckets[K, V]:
+    def changed(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
         """This map with `changes`; None takes a key away. Costs the dictionaries that are touched."""
         if not changes:
             return self
@@ -93,11 +93,11 @@ class Buckets(Generic[K, V]):
                 else:
                     only[key] = value
             if len(only) <= MOST:
-                return Buckets._made((only,), len(only))
-            return Buckets(only.items())
+                return PersistentMap._made((only,), len(only))
+            return PersistentMap(only.items())
         return self._changed_some(changes)
 
-    def _changed_some(self, changes: Mapping[K, V | None]) -> Buckets[K, V]:
+    def _changed_some(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
         slots, mask, count = list(self._slots), len(self._slots) - 1, self._count
         copied: set[int] = set()
         for key, value in changes.items():
@@ -114,8 +114,8 @@ class Buckets(Generic[K, V]):
             count += len(slot) - before
         width = _width(count, len(slots))
         if width == len(slots):
-            return Buckets._made(tuple(slots), count)
-        return Buckets._made(_spread((item for slot in slots for item in slot.items()), width), count)
+            return PersistentMap._made(tuple(slots), count)
+        return PersistentMap._made(_spread((item for slot in slots for item in slot.items()), width), count)
 
 
 def _width(count: int, width: int) -> int:

@@ -33,7 +33,7 @@ from flyq.metadata.image.group_image import (
     PartitionKey,
     whole_cost,
 )
-from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model.errors import CorruptState
 
@@ -142,7 +142,7 @@ def groups_from(row: GroupsRow) -> GroupsImage:
 
 
 def _partition(number: int, row: OffsetsPartitionRow) -> OffsetsPartition:
-    groups = Buckets((found.group_id, _group(found)) for found in row.groups)
+    groups = PersistentMap((found.group_id, _group(found)) for found in row.groups)
     tombstones = Tombstones([Tombstone(*found) for found in row.tombstones])
     taken = [entry.log_offset for group in groups.values() for entry in group.offsets.values()]
     taken += [tombstone.log_offset for tombstone in tombstones]
@@ -197,11 +197,11 @@ def _group(row: GroupRow) -> GroupState:
     if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not (members or offsets or deleted):
         raise CorruptState("the metadata snapshot names a member or an offset twice, or has an empty group")
     return GroupState(
-        Buckets(members.items()) if members else NO_MEMBERS,
-        Buckets(offsets.items()) if offsets else NO_OFFSETS,
-        Buckets(owners.items()) if owners else NO_OWNERS,
-        Buckets(instances.items()) if instances else NO_NAMES,
+        PersistentMap(members.items()) if members else NO_MEMBERS,
+        PersistentMap(offsets.items()) if offsets else NO_OFFSETS,
+        PersistentMap(owners.items()) if owners else NO_OWNERS,
+        PersistentMap(instances.items()) if instances else NO_NAMES,
         row.configs or NO_CONFIGS,
         row.emptied_ms,
-        Buckets(deleted.items()) if deleted else NO_DELETED_TOPICS,
+        PersistentMap(deleted.items()) if deleted else NO_DELETED_TOPICS,
     )

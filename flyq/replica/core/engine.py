@@ -26,7 +26,7 @@ from flyq.replica.core.messages import PartitionPush, PeerFrame, asks_only
 from flyq.replica.core.outputs import Answer, Now, Outbox, Step
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.replica import Replica
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER
 
 MAX_PARTITIONS_PER_COMMAND = 1_000
@@ -52,10 +52,10 @@ class Outputs(msgspec.Struct, frozen=True):
 _NOTHING = Outputs([], [], [], [], [], None)
 
 
-class Fleet:
+class ReplicationEngine:
     """See the module."""
 
-    def __init__(self, around: Surroundings, now: Now) -> None:
+    def __init__(self, around: ReplicationState, now: Now) -> None:
         self.replicas: dict[PartitionId, Replica] = {}
         self.around = around
         self._links = around.links

@@ -37,7 +37,7 @@ from flyq.replica.core.messages import (
     to_keep,
 )
 from flyq.replica.core.outputs import BeginEpoch, ForgetEpochs, MoveStart, Now, Prepare, Reset, SetAside, Step, Truncate
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import Store
 from flyq.storage.producers.snapshot import decode_snapshot
 from flyq.storage.producers.state import ProducerTable
@@ -53,7 +53,7 @@ class LogsDisagree(StorageFailed):
 class Follower:
     """`leader` is None while nobody leads; then every push is refused."""
 
-    def __init__(self, around: Surroundings, store: Store, state: PartitionState) -> None:
+    def __init__(self, around: ReplicationState, store: Store, state: PartitionState) -> None:
         self.leader_epoch = state.leader_epoch
         self.leader = state.leader
         self.matched = NONE

@@ -29,7 +29,7 @@ from flyq.replica.core.outputs import Answer, FlushAll, MoveStart, Now, ReadAhea
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.quorum import least, new_high_watermark, quorum
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows
@@ -41,7 +41,9 @@ FULL_SECONDS = 5.0
 class Leader:
     """`begin` comes first, once the log is at rest (L1)."""
 
-    def __init__(self, around: Surroundings, store: Store, state: PartitionState, min_insync: int, now: Now) -> None:
+    def __init__(
+        self, around: ReplicationState, store: Store, state: PartitionState, min_insync: int, now: Now
+    ) -> None:
         self.leader_epoch = state.leader_epoch
         self.state = state
         self.min_insync = min_insync

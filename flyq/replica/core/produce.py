@@ -27,7 +27,7 @@ from flyq.records.header import BatchHeader
 from flyq.replica.core.duplicates import repeated
 from flyq.replica.core.messages import NONE
 from flyq.replica.core.outputs import Answer, BeginEpoch, Now, Prepare
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import Store
 
 ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
@@ -47,7 +47,11 @@ class Produce:
     """One partition's, in one leader epoch. `on_append` hears what was appended and its offsets [base, next)."""
 
     def __init__(
-        self, around: Surroundings, store: Store, leader_epoch: int, on_append: Callable[[memoryview, int, int], None]
+        self,
+        around: ReplicationState,
+        store: Store,
+        leader_epoch: int,
+        on_append: Callable[[memoryview, int, int], None],
     ) -> None:
         self._around = around
         self._store = store

@@ -10,7 +10,7 @@ from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, Parti
 from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
 from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
 from flyq.replica.core.quorum import quorum
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.replica.core.tail import Piece
 from flyq.storage.files.log_types import ReadResult
@@ -23,7 +23,7 @@ class Pusher:
     """All followers of one partition in one leader epoch. `generation` counts the swaps of this epoch that removed
     tombstones (S8)."""
 
-    def __init__(self, around: Surroundings, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
+    def __init__(self, around: ReplicationState, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
         self.followers: dict[int, Progress] = {}
         self.tail = around.tails.new()
         self.generation = 0

@@ -29,7 +29,7 @@ from flyq.replica.core.outputs import (
     Sync,
 )
 from flyq.replica.core.produce import Batches
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.compaction.cleaner import Prepared
 
@@ -40,7 +40,9 @@ AGAIN_SECONDS = 1.0
 class Replica:
     """See the module. `min_insync` is M."""
 
-    def __init__(self, around: Surroundings, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now) -> None:
+    def __init__(
+        self, around: ReplicationState, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now
+    ) -> None:
         self.id = state.id
         self.state = state
         self.min_insync = min_insync

@@ -24,7 +24,7 @@ class Limits(msgspec.Struct, frozen=True):
     catch_up_bytes_per_second: int = 0
 
 
-class Surroundings:
+class ReplicationState:
     """One per broker and life."""
 
     def __init__(self, me: int, incarnation: int, image: MetadataImage, *, limits: Limits | None = None) -> None:

@@ -23,7 +23,7 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.core.throttle import Throttle
 from flyq.replica.maintenance.compaction_history import CompactionHistory, Pass
 from flyq.replica.partition import Partition
-from flyq.storage.compaction.backlog import Outlook
+from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassReport
 from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.compaction.strategy import segments_on_demand, segments_to_compact
@@ -98,11 +98,11 @@ class Compactor:
         """The bounds of all passes."""
         return self._settings
 
-    async def outlooks(self, partitions: Sequence[Partition]) -> list[Outlook | FlyqError]:
+    async def outlooks(self, partitions: Sequence[Partition]) -> list[CompactionBacklog | FlyqError]:
         """What a pass could do now in each of these logs, or why that cannot be said."""
         now_ms = self._context.clock.wall_ms()
 
-        def look() -> list[Outlook | FlyqError]:
+        def look() -> list[CompactionBacklog | FlyqError]:
             return [_outlook(partition.log, now_ms) for partition in partitions]
 
         return await self._context.run(look)
@@ -282,7 +282,7 @@ class Compactor:
         return pace
 
 
-def _outlook(log: Log, now_ms: int) -> Outlook | FlyqError:
+def _outlook(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:
     try:
         return log.compaction_outlook(now_ms)
     except FlyqError as error:

@@ -26,7 +26,7 @@ class HeldBack(NamedTuple):
     segments: int
 
 
-class Outlook(NamedTuple):
+class CompactionBacklog(NamedTuple):
     """Sizes in bytes, by whole segments. `clean` was seen by a pass; `dirty` is the rest; `cleanable` is what of it a
     pass may clean now, `reach` all that it would read for that, in `segments`. `ratio` is what
     min.cleanable.dirty.ratio is compared with. `due`: the topic's strategy would begin now. `free_in_ms`: when the
@@ -53,13 +53,13 @@ class Outlook(NamedTuple):
 
 def outlook_of(
     segments: Sequence[SegmentInfo], view: CompactionView, config: TopicConfig, now_ms: int, high_watermark: int
-) -> Outlook:
+) -> CompactionBacklog:
     """The account of a log: `segments` are all of it, `view` is what a choice is made of. Raises `InvalidConfig` (no
     such strategy)."""
     size = sum(segment.size for segment in segments)
     if not config.compacts:
         held = (HeldBack(NOT_COMPACTED, size, len(segments)),) if size else ()
-        return Outlook(size, 0, size, 0, 0, 0, 0.0, view.compacted_to, False, held, False, -1)
+        return CompactionBacklog(size, 0, size, 0, 0, 0, 0.0, view.compacted_to, False, held, False, -1)
     behind = view.segments[-1].next_offset if view.segments else segments[0].base_offset
     rest = [segment for segment in segments if segment.base_offset >= behind]
     sizes: dict[str, list[int]] = {}
@@ -67,7 +67,7 @@ def outlook_of(
         sizes.setdefault(reason, []).append(segment.size)
     young = [s.max_timestamp for s in rest if _is_young(s, config, now_ms)]
     dirty = sum(segment.size for segment in segments if segment.next_offset > view.compacted_to)
-    return Outlook(
+    return CompactionBacklog(
         size=size,
         clean=size - dirty,
         dirty=dirty,
@@ -103,7 +103,7 @@ def _reasons(
         yield reason, segment
 
 
-def verdict(found: Outlook, config: TopicConfig) -> tuple[str, str]:
+def verdict(found: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
     """(state, a sentence): what will become of a log whose compaction nobody hinders."""
     if not config.compacts:
         return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"

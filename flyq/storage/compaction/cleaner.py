@@ -18,7 +18,7 @@ from flyq.model.errors import CorruptBatch, StorageFull, UnsupportedCodec
 from flyq.records.header import MAGIC, BatchHeader
 from flyq.records.reader import decode_columns, record_offsets
 from flyq.storage.compaction.key_map import MOST_SPAN, KeyMap, slots_for
-from flyq.storage.compaction.record_filter import Thinner
+from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.compaction.strategy import fits
 from flyq.storage.compaction.swap_writer import SwapWriter
 from flyq.storage.files.failures import storage_error
@@ -142,7 +142,7 @@ class CompactionPass:
     def _prepare(self, left: list[Segment]) -> tuple[list[Segment], Prepared | None]:
         """The oldest of `left`, as many as fit into one new segment; and that, if there is one."""
         source, sources = self.source, left[:1]
-        thinner = Thinner(
+        thinner = CompactionFilter(
             self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
         )
         writer = SwapWriter(source.fs, source.folder, left[0], source.new_segment(left[0].base_offset), self._wrote)
@@ -187,7 +187,7 @@ class CompactionPass:
                 f"free; the disk has {free}"
             )
 
-    def _count(self, sources: Sequence[Segment], thinner: Thinner, fresh: Segment | None) -> None:
+    def _count(self, sources: Sequence[Segment], thinner: CompactionFilter, fresh: Segment | None) -> None:
         report = self.report
         report.records_before += thinner.records_before
         report.records_after += thinner.records_after

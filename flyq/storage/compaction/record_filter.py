@@ -35,7 +35,7 @@ class Written(NamedTuple):
     unchanged: bool
 
 
-class Thinner:
+class CompactionFilter:
     """For one run of batches in their order: `feed` each, then `end`. Each gives what is written.
 
     `newest` has the newest offset of each key between `compacted_to` and `below`; tombstones below `expired` go;

@@ -20,7 +20,7 @@ _SHARE = 50
 """The ballast takes at most a fiftieth of the disk, but never less than it needs to be of use."""
 
 
-class DiskRoom:
+class DiskReserve:
     """`full` may be read by anyone and set by whoever met ENOSPC; the methods block and may be called from any
     worker."""
 

@@ -30,7 +30,7 @@ MAX_TRIED = 1000
 forgets one judges the data folder too strictly, never too mildly."""
 
 
-class Life(msgspec.Struct, frozen=True):
+class Incarnation(msgspec.Struct, frozen=True):
     """A life's number and nonce, and the boot and mount in which it ran. `tried`: (incarnation, nonce) of every life
     since the last Register seen applied, this one included (B1)."""
 
@@ -92,7 +92,7 @@ class BrokerLife:
         number = max(self._life.incarnation, above) + 1
         nonce = self._random_bytes(16)
         tried = (*self._life.tried, (number, nonce))[-MAX_TRIED:]
-        self._replace(Life(number, self._boot, nonce, tried))
+        self._replace(Incarnation(number, self._boot, nonce, tried))
         return number
 
     def registered(self) -> None:
@@ -103,7 +103,7 @@ class BrokerLife:
         """B4: everything is flushed and closed; the last write of this life."""
         self._write(CLEAN_FILE, self._life)
 
-    def _replace(self, life: Life) -> None:
+    def _replace(self, life: Incarnation) -> None:
         self._write(INCARNATION_FILE, life)
         self._life = life
 
@@ -111,16 +111,16 @@ class BrokerLife:
         self._fs.unlink(f"{self._data_dir}/{CLEAN_FILE}")
         self._fs.sync_dir(self._data_dir)
 
-    def _write(self, name: str, life: Life) -> None:
+    def _write(self, name: str, life: Incarnation) -> None:
         write_checked(self._fs, f"{self._data_dir}/{name}", _KIND, msgspec.to_builtins(life, builtin_types=(bytes,)))
 
-    def _read(self, name: str) -> Life:
+    def _read(self, name: str) -> Incarnation:
         """A damaged file counts as absent: the life before then ended uncleanly in another boot."""
         path = f"{self._data_dir}/{name}"
         try:
-            return msgspec.convert(read_checked(self._fs, path, _KIND), Life, builtin_types=(bytes,))
+            return msgspec.convert(read_checked(self._fs, path, _KIND), Incarnation, builtin_types=(bytes,))
         except FileNotFoundError:
-            return Life()
+            return Incarnation()
         except (CorruptState, msgspec.ValidationError):
             self.notes.append(f"{path} is damaged and not used: the last stop counts as a crash of the machine")
-            return Life()
+            return Incarnation()

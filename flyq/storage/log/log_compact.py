@@ -10,7 +10,7 @@ import msgspec
 from flyq.model.errors import CorruptLog
 from flyq.model.limits import MIB
 from flyq.model.topic_config import FOREVER
-from flyq.storage.compaction.backlog import Outlook, outlook_of
+from flyq.storage.compaction.backlog import CompactionBacklog, outlook_of
 from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassSource, Prepared
 from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below, marks_after
 from flyq.storage.compaction.swap import drop_swap_files, put_in_place
@@ -47,7 +47,7 @@ class LogCompact(LogCut):
         since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
         return CompactionView(found, self.compacted_to, since, due)
 
-    def compaction_outlook(self, now_ms: int) -> Outlook:
+    def compaction_outlook(self, now_ms: int) -> CompactionBacklog:
         """Worker: what a pass could do now, and what it must leave. Raises `InvalidConfig`, and as the view."""
         segments = self.segments
         return outlook_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flyq.model.limits import MAX_HANDSHAKES
-from flyq.net.tls_acceptor import TlsDoor
+from flyq.net.tls_acceptor import TlsAcceptor
 
 MANY = 2 * MAX_HANDSHAKES
 
@@ -46,9 +46,9 @@ async def working(secure: Any) -> AsyncIterator[None]:
                 await asyncio.gather(task, return_exceptions=True)
 
 
-def door(secure: Any) -> TlsDoor:
+def door(secure: Any) -> TlsAcceptor:
     found = secure.broker._gateway._server
-    assert isinstance(found, TlsDoor)
+    assert isinstance(found, TlsAcceptor)
     return found
 
 

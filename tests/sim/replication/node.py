@@ -18,10 +18,10 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
-from flyq.replica.core.engine import Fleet
+from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.outputs import Now, Step, Sync
-from flyq.replica.core.state import Limits, Surroundings
+from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.disk_failure import say_what_may_be_lost
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import Sessions
@@ -60,7 +60,7 @@ class NodeClock:
 class Node:
     """One broker. `life` numbers its processes; events of an earlier one are void."""
 
-    fleet_class: type[Fleet] = Fleet
+    fleet_class: type[ReplicationEngine] = ReplicationEngine
     sessions_class: type[Sessions] = Sessions
 
     def __init__(self, world: World, node_id: int, seed: int) -> None:
@@ -76,7 +76,7 @@ class Node:
         self.paused_until = 0.0
         self.metadata_stalled_until = 0.0
         self.manager: LogManager | None = None
-        self.fleet: Fleet | None = None
+        self.fleet: ReplicationEngine | None = None
         self.lease: Lease | None = None
         self.sessions: Sessions | None = None
         self.registration: Registration | None = None
@@ -153,7 +153,7 @@ class Node:
         manager.mark_registered()
         manager.clear_lossy()
         self.registration = None
-        around = Surroundings(self.id, manager.life.incarnation, image, limits=LIMITS)
+        around = ReplicationState(self.id, manager.life.incarnation, image, limits=LIMITS)
         assert self.lease is not None
         around.lease = self.lease
         self.fleet = self.fleet_class(around, self.now())

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from flyq import Retry
 from flyq.client.events import Notifier
-from flyq.client.group.assignment import Holding, Holdings
+from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import HandlerFailed
@@ -39,7 +39,7 @@ class Group:
         self.lanes = keys if ordering == "key" else "p" * len(keys)
         retry = ScriptedRetry(attempts=3, on=(OSError,))
         self.settings = RunSettings(concurrency, ordering, retry, None, shutdown, False)
-        self.holdings = Holdings()
+        self.holdings = AssignmentState()
         self.in_flight: dict[asyncio.Future[None], int] = {}
         self.finished: set[int] = set()
         self.violations: list[str] = []
@@ -51,7 +51,7 @@ class Group:
         self.start()
 
     def assign(self) -> None:
-        self.holding = Holding((1, 0), 0)
+        self.holding = AssignedPartition((1, 0), 0)
         self.holdings.add(self.holding)
         self.has_session = True
         self.read_from(self.committed)
@@ -72,10 +72,10 @@ class Group:
     def now(self) -> float:
         return 0.0
 
-    def may_finish(self, holding: Holding) -> bool:
+    def may_finish(self, holding: AssignedPartition) -> bool:
         return self.has_session and not holding.gone
 
-    def may_hand_out(self, holding: Holding) -> bool:
+    def may_hand_out(self, holding: AssignedPartition) -> bool:
         return self.may_finish(holding) and not holding.revoked
 
     async def commit_due(self) -> None:
@@ -84,7 +84,7 @@ class Group:
             if not self.finished.issuperset(range(done.offset)):
                 self.violations.append(f"committed {done.offset} past an unfinished record")
 
-    async def poll(self, limit: int) -> dict[Holding, list[ConsumerRecord]]:
+    async def poll(self, limit: int) -> dict[AssignedPartition, list[ConsumerRecord]]:
         while self.position == len(self.log) or not self.may_hand_out(self.holding):
             self.readable.clear()
             await self.readable.wait()

@@ -9,7 +9,7 @@ from flyq.groups.expiry import expired
 from flyq.metadata.commands.commands import decode_command, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
-from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model.errors import BrokerBusy, InvalidRequest, NotOwner, OutcomeUnknown
 from flyq.model.limits import MAX_OFFSET_METADATA
@@ -109,12 +109,14 @@ def entry(time_ms: int, log_offset: int) -> OffsetEntry:
 
 def test_expiry_names_what_is_old_and_alone() -> None:
     groups = {
-        b"old": GroupState(offsets=Buckets([((4, 0), entry(100, 0)), ((4, 1), entry(900, 1))])),
-        b"left lately": GroupState(offsets=Buckets([((4, 0), entry(100, 2))]), emptied_ms=950),
-        b"keeps long": GroupState(offsets=Buckets([((4, 0), entry(100, 3))]), configs={"offsets.retention.ms": "5000"}),
+        b"old": GroupState(offsets=PersistentMap([((4, 0), entry(100, 0)), ((4, 1), entry(900, 1))])),
+        b"left lately": GroupState(offsets=PersistentMap([((4, 0), entry(100, 2))]), emptied_ms=950),
+        b"keeps long": GroupState(
+            offsets=PersistentMap([((4, 0), entry(100, 3))]), configs={"offsets.retention.ms": "5000"}
+        ),
     }
     tombstones = Tombstones([Tombstone(b"t", 4, 0, at, 100 * at) for at in (4, 5, 6)])
-    partition = OffsetsPartition(3, 1, 8, 7, ((1, 0),), Buckets(groups.items()), tombstones)
+    partition = OffsetsPartition(3, 1, 8, 7, ((1, 0),), PersistentMap(groups.items()), tombstones)
     first, *rest = expired(partition, 1_000, retention_ms=500, tombstone_ms=450)
     assert (first.leader_epoch, first.partition, first.before_ms) == (8, 3, 500)
     assert first.entries == [(b"old", 4, 0)]

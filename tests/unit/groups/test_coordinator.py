@@ -8,7 +8,7 @@ import pytest
 
 from flyq.groups.active import GATHER_SECONDS
 from flyq.groups.coordinator import Coordinator
-from flyq.groups.join_limiter import BURST, PER_SECOND, Storms
+from flyq.groups.join_limiter import BURST, PER_SECOND, JoinRateLimiter
 from flyq.groups.members import NEW_COORDINATOR_SECONDS, Answer, Moment, Propose
 from flyq.metadata.commands.commands import (
     AddPartitions,
@@ -441,7 +441,7 @@ def test_an_idle_coordinator_holds_nothing_of_idle_groups() -> None:
 
 
 def test_storms_cost_their_own_group_only() -> None:
-    storms = Storms()
+    storms = JoinRateLimiter()
     assert sum(storms.may_join(b"stormy", 10 + n / 1000) for n in range(5000)) == pytest.approx(
         BURST + 5 * PER_SECOND, abs=1
     )

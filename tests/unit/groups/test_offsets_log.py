@@ -11,7 +11,7 @@ from flyq.groups.offset_records import decode_offset_record, encode_key, encode_
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.group_records import GroupsChanged, WrittenOffset
-from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch
@@ -57,11 +57,13 @@ def partitions(draw: st.DrawFn) -> OffsetsPartition:
     live = draw(st.sets(st.integers(0, 59), max_size=30))
     dead = draw(st.sets(st.integers(0, 59), max_size=10)) - live
     groups = {
-        b"g%d" % k: GroupState(offsets=Buckets(((4, at), entry(at, at)) for at in live if at < end and at % 3 == k))
+        b"g%d" % k: GroupState(
+            offsets=PersistentMap(((4, at), entry(at, at)) for at in live if at < end and at % 3 == k)
+        )
         for k in range(3)
     }
     tombstones = [Tombstone(b"gone", 4, at, at, 5) for at in sorted(dead) if at < end]
-    return OffsetsPartition(0, 1, 99, end, epochs, Buckets(groups.items()), Tombstones(tombstones))
+    return OffsetsPartition(0, 1, 99, end, epochs, PersistentMap(groups.items()), Tombstones(tombstones))
 
 
 @settings(deadline=None, max_examples=80)

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from flyq.net.eager_future import Prompt
+from flyq.net.eager_future import EagerFuture
 
 
 async def test_the_listener_hears_at_once_and_others_as_ever() -> None:
     heard: list[str] = []
     for end in ("settle", "fail", "cancel"):
-        prompt: Prompt[int] = Prompt()
+        prompt: EagerFuture[int] = EagerFuture()
         prompt.tell(lambda end=end: heard.append(end))  # type: ignore[misc]
         prompt.add_done_callback(lambda _: heard.append("later"))
         if end == "settle":
@@ -32,7 +32,7 @@ async def test_the_listener_hears_at_once_and_others_as_ever() -> None:
 
 
 async def test_who_comes_late_is_told_in_the_next_pass() -> None:
-    prompt: Prompt[int] = Prompt()
+    prompt: EagerFuture[int] = EagerFuture()
     prompt.settle(1)
     heard: list[int] = []
     prompt.tell(lambda: heard.append(prompt.result()))
@@ -44,11 +44,11 @@ async def test_who_comes_late_is_told_in_the_next_pass() -> None:
 async def test_a_listener_that_fails_does_not_hurt_who_settles() -> None:
     met: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: met.append(context))
-    prompt: Prompt[int] = Prompt()
+    prompt: EagerFuture[int] = EagerFuture()
     prompt.tell(lambda: 1 / 0)
     prompt.settle(1)
     assert isinstance(met[0]["exception"], ZeroDivisionError) and prompt.result() == 1
     with pytest.raises(AssertionError):
-        other: Prompt[int] = Prompt()
+        other: EagerFuture[int] = EagerFuture()
         other.tell(list)
         other.tell(list)

@@ -13,7 +13,7 @@ from flyq.model.limits import KIB, MIB
 from flyq.model.security import Quota
 from flyq.net.client import ClientConnection
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.throttle import Toll
+from flyq.net.throttle import ConnectionThrottle
 from flyq.protocol import apis
 from flyq.protocol.assembler import Frame
 from flyq.protocol.messages.core import (
@@ -141,14 +141,14 @@ async def test_connections_beyond_the_quota_are_closed() -> None:
 
 async def test_a_stop_does_not_wait_for_those_who_are_held(monkeypatch: pytest.MonkeyPatch) -> None:
     is_held = asyncio.Event()
-    real = Toll.holds
+    real = ConnectionThrottle.holds
 
-    def holds(toll: Toll, frame: Frame) -> bool:
+    def holds(toll: ConnectionThrottle, frame: Frame) -> bool:
         if found := real(toll, frame):
             is_held.set()
         return found
 
-    monkeypatch.setattr(Toll, "holds", holds)
+    monkeypatch.setattr(ConnectionThrottle, "holds", holds)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         await produce(client, 100 * KIB)

@@ -18,8 +18,8 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.lease import EndlessLease
-from flyq.replica.core.state import Surroundings
-from flyq.replica.driver import ReplicaShell
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.driver import ReplicationDriver
 from flyq.replica.partition import Partition
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
@@ -67,10 +67,10 @@ class Bench:
         flusher: Flusher = self.flusher  # type: ignore[assignment]
         self.context = ReplicaContext(self.logs, flusher, self.clock, self.fatal.append)
         self.image = MetadataImage(CLUSTER)
-        around = Surroundings(1, 1, self.image)
+        around = ReplicationState(1, 1, self.image)
         around.lease = EndlessLease(1)
         self.partitions: dict[PartitionId, Partition] = {}
-        self.shell = ReplicaShell(
+        self.shell = ReplicationDriver(
             self.context, around, None, lambda _: None, lambda p: self.partitions[p].advanced(), lambda: None
         )
         self._next = 1

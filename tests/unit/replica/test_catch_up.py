@@ -12,7 +12,7 @@ from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.app.config_cluster import PeerSection
 from flyq.model.limits import MIB
 from flyq.replica.core import links
-from flyq.replica.core.engine import Fleet
+from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.links import CATCH_UP_BYTES, ROOM_SECONDS, TURN_SECONDS, Link
 from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame, pushed_batches
 from flyq.replica.core.outputs import Now
@@ -210,7 +210,7 @@ def test_what_somebody_waits_for_takes_no_room_from_who_catches_up(monkeypatch: 
 def test_a_follower_that_is_gone_is_looked_after_only_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker may lead thousands of partitions, and ticks 40 times a second."""
     bench = Bench(1, "os")
-    fleet = Fleet(bench.around, bench.now)
+    fleet = ReplicationEngine(bench.around, bench.now)
     replica = fleet.add(bench.log, bench.state, 2, bench.now)
     looks: list[float] = []
     next_due = replica.next_due

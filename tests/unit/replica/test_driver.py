@@ -9,8 +9,8 @@ import pytest
 
 from flyq.model.errors import FlyqError, FrameTooLarge, LogClosed
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.state import Surroundings
-from flyq.replica.driver import ReplicaShell
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.driver import ReplicationDriver
 from tests.support.replicas import Bench as Three
 
 if TYPE_CHECKING:
@@ -51,8 +51,8 @@ class Sender:
 
 async def test_a_frame_that_cannot_be_sent_holds_up_no_other(bench: Bench) -> None:
     sender = Sender()
-    around = Surroundings(1, 1, Three(1).machine.image)
-    shell = ReplicaShell(bench.context, around, sender, lambda _: None, lambda _: None, lambda: None)
+    around = ReplicationState(1, 1, Three(1).machine.image)
+    shell = ReplicationDriver(bench.context, around, sender, lambda _: None, lambda _: None, lambda: None)
     async with asyncio.timeout(10):
         await sender.sent.wait()
     await shell.stop(LogClosed("the test is over"))

@@ -29,7 +29,7 @@ from flyq.protocol.request import Reply, Request
 from flyq.replica.maintenance.compaction_history import LogHistory
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.partition import Partition
-from flyq.storage.compaction.backlog import NOT_COMPACTED, Outlook, verdict
+from flyq.storage.compaction.backlog import NOT_COMPACTED, CompactionBacklog, verdict
 from flyq.storage.compaction.cleaner import PassReport
 
 PAGE_PARTITIONS = 500
@@ -78,7 +78,7 @@ class DescribeCompactionHandler:
                 partition=partition_id.partition,
                 topic=name_of_id(image, partition_id.topic_id) or "",
             )
-            if isinstance(one, Partition) and isinstance(seen, Outlook) and compactor is not None:
+            if isinstance(one, Partition) and isinstance(seen, CompactionBacklog) and compactor is not None:
                 _fill(info, one, seen, compactor)
             elif isinstance(seen, InternalTopic):
                 info.state, info.reason = NOT_COMPACTED, seen.message
@@ -125,7 +125,7 @@ def _position(after: Position | None) -> tuple[str, int] | None:
     return name, number
 
 
-def _fill(info: CompactionInfo, partition: Partition, look: Outlook, compactor: Compactor) -> None:
+def _fill(info: CompactionInfo, partition: Partition, look: CompactionBacklog, compactor: Compactor) -> None:
     config, history = partition.config, compactor.history.of(partition.id)
     info.state, info.reason = _state(partition, look, compactor, history)
     info.policy, info.strategy = config.cleanup_policy, config.compaction_strategy
@@ -160,7 +160,7 @@ def _pass(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
     )
 
 
-def _state(partition: Partition, look: Outlook, compactor: Compactor, history: LogHistory) -> tuple[str, str]:
+def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, history: LogHistory) -> tuple[str, str]:
     """What the compactor does with the log comes before what the log itself says."""
     running, limit = compactor.running, compactor.settings.bytes_per_second
     bound = f"bandwidth: passes may read and write {format_size(limit)} a second" if limit else ""
@@ -203,7 +203,12 @@ class RunCompactionHandler:
 
 
 def _accept(
-    result: CompactionAccepted, partition: Partition, look: Outlook | FlyqError, compactor: Compactor, *, dry_run: bool
+    result: CompactionAccepted,
+    partition: Partition,
+    look: CompactionBacklog | FlyqError,
+    compactor: Compactor,
+    *,
+    dry_run: bool,
 ) -> None:
     """Raises why the log cannot be compacted."""
     if isinstance(look, FlyqError):

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import cast
 
-from flyq.broker.groups.driver import GroupShell
+from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.native.handlers.metadata import brokers
 from flyq.broker.services.interfaces import Services
 from flyq.metadata.commands.commands import encode_command
@@ -37,7 +37,7 @@ class GroupsDoor:
         self._creating: asyncio.Lock | None = None
 
     @property
-    def shell(self) -> GroupShell:
+    def shell(self) -> GroupDriver:
         """Members and commits. Raises `NotReady`."""
         shell = self._services.groups
         if shell is None:

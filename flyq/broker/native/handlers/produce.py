@@ -28,7 +28,7 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.model.names import INTERNAL_PREFIX
 from flyq.model.topic_config import TopicConfig
-from flyq.net.eager_future import Prompt
+from flyq.net.eager_future import EagerFuture
 from flyq.protocol.messages.core import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from flyq.protocol.request import Reply, Request
 from flyq.records.validation import check_bodies, check_keys, check_produced
@@ -200,7 +200,7 @@ class ProduceHandler:
     ) -> asyncio.Future[Reply | None]:
         """The reply when the last outcome is known, or when the time is over (L6: then the outcome is unknown)."""
         loop = asyncio.get_running_loop()
-        reply: Prompt[Reply | None] = Prompt(loop=loop)
+        reply: EagerFuture[Reply | None] = EagerFuture(loop=loop)
         settled: asyncio.Future[None] | None = None
         left = len(pending)
 
@@ -232,7 +232,7 @@ class ProduceHandler:
 
         timer = loop.call_later(timeout_ms / 1000, too_late)
         for future in pending:
-            if isinstance(future, Prompt):
+            if isinstance(future, EagerFuture):
                 future.tell(one_done)
             else:
                 future.add_done_callback(one_done)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from flyq.cli.common.group_names import id_text, member_text
 from flyq.cli.common.results import error_document
 from flyq.client.admin.group_calls import GroupCalls
-from flyq.client.consumer.offset_lag import Standing
+from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.protocol.messages.offset import GroupInfo, MemberInfo
@@ -22,7 +22,7 @@ _STANDING_SECONDS = 3.0
 
 Key = tuple[int, int]
 """Topic id, partition."""
-Standings = Mapping[tuple[bytes, TopicPartition], Standing | FlyqError]
+Standings = Mapping[tuple[bytes, TopicPartition], OffsetLag | FlyqError]
 
 
 async def topic_names(client: Client) -> dict[int, str]:
@@ -46,13 +46,13 @@ def positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition,
 
 async def group_standings(
     client: Client, infos: Sequence[GroupInfo], names: Mapping[int, str]
-) -> dict[tuple[bytes, TopicPartition], Standing | FlyqError]:
+) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
     """Of all their positions. What several groups have in common is asked once, and of each partition one position at
     a time."""
     calls, gate = GroupCalls.of(client.admin), asyncio.Semaphore(4)
     wanted = {info.group: positions(info, names) for info in infos}
 
-    async def one(layer: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, Standing | FlyqError]]:
+    async def one(layer: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
         async with gate:
             found = await calls.standings(layer, timeout=_STANDING_SECONDS)
         return [(tp, layer[tp], standing) for tp, standing in found.items()]
@@ -136,7 +136,7 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], found: Standings, now
     for tp in positions(info, names):
         entry, owner = entries.get(tp), owners.get(tp)
         standing = found.get((info.group, tp))
-        there = standing if isinstance(standing, Standing) else None
+        there = standing if isinstance(standing, OffsetLag) else None
         committed = entry is not None and there is not None
         rows.append(
             {
@@ -156,7 +156,7 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], found: Standings, now
     return rows
 
 
-def lag_seconds(standing: Standing | None, now_ms: int) -> float | None:
+def lag_seconds(standing: OffsetLag | None, now_ms: int) -> float | None:
     """Since when the next record has been waiting: 0 at the end, None where it cannot be told."""
     if standing is None:
         return None

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.cluster.peer_dispatcher import PeerDoor
+from flyq.broker.cluster.peer_dispatcher import PeerDispatcher
 from flyq.broker.cluster.proposals import MOST, Proposals
 from flyq.metadata.commands.commands import DeleteTopic, decode_command
 from flyq.metadata.commands.reply import refusal
@@ -34,7 +34,7 @@ class Partitions:
 
 async def test_everything_goes_to_who_it_is_for() -> None:
     refused: list[int] = []
-    door, partitions, frame = PeerDoor(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
+    door, partitions, frame = PeerDispatcher(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
     door.peer_connected(2)
     door.peer_frame(2, frame)  # B1: nobody is there yet
     door.peer_lost(2)
@@ -46,7 +46,7 @@ async def test_everything_goes_to_who_it_is_for() -> None:
 
 
 async def test_calls_before_and_after_somebody_serves_them() -> None:
-    door = PeerDoor(lambda peer: None)
+    door = PeerDispatcher(lambda peer: None)
     with pytest.raises(NotReady):
         door.peer_call(2, Method.FORWARD, b"", memoryview(b""))
     with pytest.raises(UnsupportedVersion, match="method 77"):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.groups.driver import GroupShell
+from flyq.broker.groups.driver import GroupDriver
 from flyq.groups.commits import Done
 from flyq.host.clock import ManualClock, SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker, decode_command, encode_command
@@ -57,8 +57,8 @@ def consensus() -> FakeConsensus:
 
 
 @pytest.fixture
-async def shell(consensus: FakeConsensus) -> AsyncIterator[GroupShell]:
-    shell = GroupShell(1, MetadataImage("c"), SystemClock(), lambda: True, consensus.propose)
+async def shell(consensus: FakeConsensus) -> AsyncIterator[GroupDriver]:
+    shell = GroupDriver(1, MetadataImage("c"), SystemClock(), lambda: True, consensus.propose)
     yield shell
     await shell.stop()
 
@@ -71,7 +71,7 @@ def whole(done: Done) -> Done:
     return done
 
 
-async def test_commits_of_one_moment_share_a_command(shell: GroupShell, consensus: FakeConsensus) -> None:
+async def test_commits_of_one_moment_share_a_command(shell: GroupDriver, consensus: FakeConsensus) -> None:
     waiting = [shell.commit(commit(n), whole, 5) for n in range(1, 30)]
     found = await asyncio.gather(*waiting)
     assert sum(len(command.commits) for command in consensus.commands) == 29
@@ -79,7 +79,7 @@ async def test_commits_of_one_moment_share_a_command(shell: GroupShell, consensu
     assert {done.outcomes[0].entry_index for done in found} == {7}
 
 
-async def test_what_comes_meanwhile_goes_together(shell: GroupShell, consensus: FakeConsensus) -> None:
+async def test_what_comes_meanwhile_goes_together(shell: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
     first = shell.commit(commit(1), whole, 5)
     await consensus.reached.wait()
@@ -89,7 +89,7 @@ async def test_what_comes_meanwhile_goes_together(shell: GroupShell, consensus: 
     assert [len(command.commits) for command in consensus.commands] == [1, 10]
 
 
-async def test_refusals_are_told(shell: GroupShell, consensus: FakeConsensus) -> None:
+async def test_refusals_are_told(shell: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.answer = (NotOwner.code, 3)
     done = await shell.commit(commit(), whole, 5)
     assert isinstance(done.outcomes[0].error, NotOwner)
@@ -98,7 +98,7 @@ async def test_refusals_are_told(shell: GroupShell, consensus: FakeConsensus) ->
         await shell.commit(commit(), whole, 5)
 
 
-async def test_no_answer_in_time_is_an_unknown_outcome(shell: GroupShell, consensus: FakeConsensus) -> None:
+async def test_no_answer_in_time_is_an_unknown_outcome(shell: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
     late = shell.commit(commit(), whole, 0.02)
     with pytest.raises(OutcomeUnknown):
@@ -107,13 +107,13 @@ async def test_no_answer_in_time_is_an_unknown_outcome(shell: GroupShell, consen
     assert (await shell.commit(commit(2), whole, 5)).outcomes[0].error is None
 
 
-async def test_who_gave_up_hurts_nobody(shell: GroupShell, consensus: FakeConsensus) -> None:
+async def test_who_gave_up_hurts_nobody(shell: GroupDriver, consensus: FakeConsensus) -> None:
     gone, stays = shell.commit(commit(1), whole, 5), shell.commit(commit(2), whole, 5)
     gone.cancel()
     assert (await stays).outcomes[0].error is None
 
 
-async def test_the_end_answers_everybody(shell: GroupShell, consensus: FakeConsensus) -> None:
+async def test_the_end_answers_everybody(shell: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
     under_way = shell.commit(commit(1), whole, 5)
     await consensus.reached.wait()
@@ -147,7 +147,7 @@ async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
         return asked[-1]
 
     clock = ManualClock()
-    shell = GroupShell(1, machine.image, clock, lambda: True, propose)
+    shell = GroupDriver(1, machine.image, clock, lambda: True, propose)
 
     async def leave(times: int) -> None:
         for seq in range(times):

@@ -12,7 +12,7 @@ from flyq.broker.groups import lag as group_lag
 from flyq.broker.groups.lag import GroupLag, Lag
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.metadata.image.persistent_map import Buckets
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import NotAvailable
 from flyq.model.names import group_text
 from flyq.records.builder import encode_batch, hole_batch
@@ -28,8 +28,11 @@ def lag(world: Any) -> GroupLag:
 
 def committed(world: Any, **offsets: dict[tuple[int, int], int]) -> None:
     """Groups by their names, each with (topic id, partition) -> offset."""
-    groups = Buckets(
-        (name.encode(), GroupState(offsets=Buckets((k, OffsetEntry(v, 1, b"", 1, b"", 0, 1, 0)) for k, v in o.items())))
+    groups = PersistentMap(
+        (
+            name.encode(),
+            GroupState(offsets=PersistentMap((k, OffsetEntry(v, 1, b"", 1, b"", 0, 1, 0)) for k, v in o.items())),
+        )
         for name, o in offsets.items()
     )
     made = GroupsImage(99, (OffsetsPartition(0, 1, 1, groups=groups),))

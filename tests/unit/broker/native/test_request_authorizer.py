@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from flyq.broker.native.forwarding.split import OF_BROKERS
-from flyq.broker.native.request_authorizer import Guard, Result
+from flyq.broker.native.request_authorizer import RequestAuthorizer, Result
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
@@ -148,7 +148,7 @@ class World:
             groups=GroupsImage(OFFSETS, (OffsetsPartition(0, 1, 1),)),
             security=SecurityView(enabled=True, acls=tuple(sorted(rules)), index=1) if enabled else NO_SECURITY,
         )
-        self.guard = Guard(lambda: self.image, BrokerMetrics(Metrics()))
+        self.guard = RequestAuthorizer(lambda: self.image, BrokerMetrics(Metrics()))
         self.reached: list[Request] = []
         self.answer: Any = None
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.broker.native.slow_clients import PATIENCE_SECONDS, AnswerPressure
+from flyq.broker.native.slow_clients import PATIENCE_SECONDS, SlowClientEvictor
 from flyq.protocol.request import Peer
 
 
@@ -33,7 +33,7 @@ class Registry:
 def test_nobody_is_closed_while_there_is_room() -> None:
     registry = Registry()
     connection = Connection(registry, 90)
-    pressure = AnswerPressure(registry, 100)  # type: ignore[arg-type]
+    pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     for now in range(100):
         assert pressure.look(float(now)) == 0
     assert not connection.aborted
@@ -44,7 +44,7 @@ def test_the_largest_that_are_stuck_go_until_half_is_free() -> None:
     small, large, middle = (Connection(registry, size) for size in (10, 80, 30))
     registry.connections.remove(large)
     registry.held.add(large)  # an answer over HTTP
-    pressure = AnswerPressure(registry, 100)  # type: ignore[arg-type]
+    pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     assert pressure.look(0.0) == 0
     assert pressure.look(PATIENCE_SECONDS - 0.1) == 0
     assert pressure.look(PATIENCE_SECONDS) == 1
@@ -55,7 +55,7 @@ def test_the_largest_that_are_stuck_go_until_half_is_free() -> None:
 def test_who_reads_if_slowly_is_not_stuck() -> None:
     registry = Registry()
     stuck, reading = Connection(registry, 60), Connection(registry, 1000)
-    pressure = AnswerPressure(registry, 100)  # type: ignore[arg-type]
+    pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     for step in range(20):
         reading.unsent -= 1
         pressure.look(step * 0.5)

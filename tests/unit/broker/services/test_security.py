@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.services.audited import noted
-from flyq.broker.services.security import Guards
+from flyq.broker.services.security import SecurityServices
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import ManualClock
@@ -43,7 +43,7 @@ class Rig:
         self.told: Any = None
         clock = ManualClock()
         settings, metrics = BrokerSettings(self.folder), BrokerMetrics(Metrics())
-        self.guards = Guards(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
+        self.guards = SecurityServices(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
         self.guards.start(self.registry, SimpleNamespace(machine=self, tell=self._tell), self.facts)  # type: ignore[arg-type]
 
     def _tell(self, told: Any) -> None:

@@ -9,22 +9,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.client.cluster.bootstrap import Address
-from flyq.client.cluster.broker_selector import Roads
+from flyq.client.cluster.broker_selector import BrokerSelector
 
 
 @pytest.fixture
-def roads() -> Roads:
-    return Roads(Random(1), 30.0)
+def roads() -> BrokerSelector:
+    return BrokerSelector(Random(1), 30.0)
 
 
 NOBODY: frozenset[int] = frozenset()
 
 
-def test_open_connections_come_first(roads: Roads) -> None:
+def test_open_connections_come_first(roads: BrokerSelector) -> None:
     assert roads.order([1, 2, 3], frozenset((3,)), NOBODY, 0.0)[0] == 3
 
 
-def test_everybody_is_asked_in_turn(roads: Roads) -> None:
+def test_everybody_is_asked_in_turn(roads: BrokerSelector) -> None:
     asked = []
     for now in range(1, 7):
         broker = roads.order([1, 2, 3], frozenset((1, 2, 3)), NOBODY, float(now))[0]
@@ -34,7 +34,7 @@ def test_everybody_is_asked_in_turn(roads: Roads) -> None:
     assert asked[:3] == asked[3:] and sorted(asked[:3]) == [1, 2, 3]
 
 
-def test_who_keeps_silent_comes_last_until_he_answers(roads: Roads) -> None:
+def test_who_keeps_silent_comes_last_until_he_answers(roads: BrokerSelector) -> None:
     roads.asked(1, 10.0)
     assert not roads.is_silent(1, 10.4) and roads.is_silent(1, 10.5)
     assert roads.order([1, 2], frozenset((1,)), NOBODY, 11.0) == [2, 1]
@@ -44,7 +44,7 @@ def test_who_keeps_silent_comes_last_until_he_answers(roads: Roads) -> None:
     assert not roads.is_silent(1, 99.0)
 
 
-def test_an_answer_that_came_too_late_counts(roads: Roads) -> None:
+def test_an_answer_that_came_too_late_counts(roads: BrokerSelector) -> None:
     roads.asked(1, 10.0)
     roads.heard(1, 10.0)
     roads.heard(2, 10.0)
@@ -53,24 +53,24 @@ def test_an_answer_that_came_too_late_counts(roads: Roads) -> None:
     assert not roads.is_silent(1, 11.0)
 
 
-def test_who_is_to_be_avoided_comes_behind_everybody(roads: Roads) -> None:
+def test_who_is_to_be_avoided_comes_behind_everybody(roads: BrokerSelector) -> None:
     roads.asked(2, 0.0)
     assert roads.order([1, 2, 3], frozenset((1,)), frozenset((1,)), 9.0) == [3, 2, 1]
 
 
-def test_addresses_that_are_known_are_not_tried_twice(roads: Roads) -> None:
+def test_addresses_that_are_known_are_not_tried_twice(roads: BrokerSelector) -> None:
     a, b = Address("h", 1), Address("h", 2)
     assert roads.addresses([a, b], [a]) == [b]
 
 
 def test_patience_is_a_part_of_the_timeout() -> None:
-    assert Roads(Random(1), 0.4).patience == 0.1
+    assert BrokerSelector(Random(1), 0.4).patience == 0.1
 
 
 @given(st.lists(st.tuples(st.sampled_from("aq"), st.integers(1, 5)), max_size=30), st.sets(st.integers(1, 5)))
 @settings(deadline=None)
 def test_an_order_holds_everybody_once(history: list[tuple[str, int]], avoid: set[int]) -> None:
-    roads = Roads(Random(1), 30.0)
+    roads = BrokerSelector(Random(1), 30.0)
     for now, (kind, broker) in enumerate(history):
         roads.asked(broker, float(now)) if kind == "q" else roads.answered(broker)
     order = roads.order(range(1, 6), frozenset((1, 2)), frozenset(avoid), 100.0)

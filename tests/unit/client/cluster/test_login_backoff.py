@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from flyq.client.cluster.bootstrap import Address
-from flyq.client.cluster.login_backoff import LONGEST_SECONDS, LoginPauses
+from flyq.client.cluster.login_backoff import LONGEST_SECONDS, LoginBackoff
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError
 
 HERE, THERE = Address("a", 1), Address("b", 1)
@@ -36,7 +36,7 @@ class Broker:
 async def test_a_refused_login_is_tried_less_and_less_often() -> None:
     """An old password in one program kept out all others of its user on the same machine."""
     broker = Broker()
-    connect = LoginPauses(broker, lambda: broker.now)
+    connect = LoginBackoff(broker, lambda: broker.now)
     while broker.now < 3 * LONGEST_SECONDS:
         with pytest.raises(AuthenticationFailed, match="the password is wrong"):
             await connect(HERE)
@@ -48,7 +48,7 @@ async def test_a_refused_login_is_tried_less_and_less_often() -> None:
 
 async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() -> None:
     broker = Broker()
-    connect = LoginPauses(broker, lambda: broker.now)
+    connect = LoginBackoff(broker, lambda: broker.now)
     with pytest.raises(AuthenticationFailed):
         await connect(HERE)
     broker.now, broker.gate = 5.0, asyncio.Event()
@@ -65,7 +65,7 @@ async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() ->
 
 async def test_other_brokers_and_other_errors_are_none_of_it() -> None:
     broker = Broker()
-    connect = LoginPauses(broker, lambda: broker.now)
+    connect = LoginBackoff(broker, lambda: broker.now)
     for address in (HERE, THERE):
         with pytest.raises(AuthenticationFailed):
             await connect(address)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from flyq.client.consumer.partition_state import PartitionState
-from flyq.client.group.assignment import Holding, Holdings
-from flyq.client.group.commit_tracker import GapFree
+from flyq.client.group.assignment import AssignedPartition, AssignmentState
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.ids import TopicPartition
 
 T0 = TopicPartition("t", 0)
 
 
-def placed(committed: int | None = None, position: int = -1) -> tuple[Holdings, Holding]:
-    holdings, holding = Holdings(), Holding((7, 0), 1)
+def placed(committed: int | None = None, position: int = -1) -> tuple[AssignmentState, AssignedPartition]:
+    holdings, holding = AssignmentState(), AssignedPartition((7, 0), 1)
     holdings.add(holding)
     holding.begin_at(None if committed is None else OffsetAndMetadata(committed), 0)
     state = PartitionState(T0, 7)
@@ -21,7 +21,7 @@ def placed(committed: int | None = None, position: int = -1) -> tuple[Holdings, 
     return holdings, holding
 
 
-def hand_out(holdings: Holdings, holding: Holding, first: int, behind: int) -> None:
+def hand_out(holdings: AssignmentState, holding: AssignedPartition, first: int, behind: int) -> None:
     holding.hand_out(first, behind, 3)
     holdings.in_hand[holding] = None
 
@@ -63,7 +63,7 @@ def test_a_seek_overrides_what_is_in_hand() -> None:
 
 def test_the_handlers_of_run_are_tracked() -> None:
     holdings, holding = placed(10)
-    holding.tracker = GapFree()
+    holding.tracker = CommitTracker()
     for offset in (10, 11, 12):
         holding.tracker.added(offset)
     holding.at_work, holding.top = 1, 11
@@ -86,7 +86,7 @@ def test_lost_with_something_in_hand() -> None:
     assert list(holdings.lost_in_hand) == [T0]
     assert holdings.due() == {}
     assert not holdings.in_hand
-    again = Holding((7, 0), 2)
+    again = AssignedPartition((7, 0), 2)
     holdings.add(again)
     holdings.remove([holding], lost=True)
     assert holdings.by_key == {(7, 0): again}, "a newer adoption stays"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client.group.commit_tracker import GapFree
+from flyq.client.group.commit_tracker import CommitTracker
 
 
 @settings(deadline=None, max_examples=200)
@@ -14,7 +14,7 @@ from flyq.client.group.commit_tracker import GapFree
 def test_never_behind_what_is_not_finished(gaps: list[int], random: object) -> None:
     """Offsets have holes (compaction); records are finished in any order, between others that are added."""
     offsets = [sum(gaps[: i + 1]) for i in range(len(gaps))]
-    tracker, added, finished = GapFree(), 0, set()
+    tracker, added, finished = CommitTracker(), 0, set()
     while len(finished) < len(offsets):
         open_ = [o for o in offsets[:added] if o not in finished]
         if added < len(offsets) and (not open_ or random.random() < 0.5):  # type: ignore[attr-defined]
@@ -34,7 +34,7 @@ def test_never_behind_what_is_not_finished(gaps: list[int], random: object) -> N
 
 
 def test_one_that_never_finishes_holds_back_the_rest() -> None:
-    tracker = GapFree()
+    tracker = CommitTracker()
     for offset in range(100):
         tracker.added(offset)
     for offset in range(100):

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.metadata.image import tombstones as module
-from flyq.metadata.image.persistent_map import MOST, Buckets
+from flyq.metadata.image.persistent_map import MOST, PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 
 CHANGES = st.lists(st.dictionaries(st.integers(0, 400), st.one_of(st.none(), st.integers()), max_size=150), max_size=12)
@@ -16,7 +16,7 @@ CHANGES = st.lists(st.dictionaries(st.integers(0, 400), st.one_of(st.none(), st.
 @settings(deadline=None, max_examples=150)
 @given(CHANGES)
 def test_a_map_is_a_dictionary_and_earlier_ones_stay(changes: list[dict[int, int | None]]) -> None:
-    made: Buckets[int, int] = Buckets()
+    made: PersistentMap[int, int] = PersistentMap()
     model: dict[int, int] = {}
     history = [(made, dict(model))]
     for change in changes:
@@ -30,7 +30,7 @@ def test_a_map_is_a_dictionary_and_earlier_ones_stay(changes: list[dict[int, int
         assert dict(one.items()) == expected
         assert sorted(one) == sorted(expected)
         assert sorted(one.values()) == sorted(expected.values())
-        assert one == Buckets(expected.items())
+        assert one == PersistentMap(expected.items())
         for key in range(0, 400, 7):
             assert one.get(key) == expected.get(key)
             assert (key in one) == (key in expected)
@@ -38,9 +38,9 @@ def test_a_map_is_a_dictionary_and_earlier_ones_stay(changes: list[dict[int, int
 
 
 def test_equality_and_absence() -> None:
-    one: Buckets[int, int] = Buckets([(1, 2)])
-    assert one != Buckets([(1, 3)])
-    assert one != Buckets([(2, 2)])
+    one: PersistentMap[int, int] = PersistentMap([(1, 2)])
+    assert one != PersistentMap([(1, 3)])
+    assert one != PersistentMap([(2, 2)])
     assert one != {1: 2}
     assert one[1] == 2
     assert one.get(7, "none") == "none"
@@ -49,7 +49,7 @@ def test_equality_and_absence() -> None:
 
 
 def test_a_change_touches_few_dictionaries() -> None:
-    big: Buckets[int, int] = Buckets((n, n) for n in range(100_000))
+    big: PersistentMap[int, int] = PersistentMap((n, n) for n in range(100_000))
     after = big.changed({5: 6, 100_001: 1})
     shared = sum(a is b for a, b in zip(big._slots, after._slots, strict=True))
     assert len(big._slots) - shared == 2

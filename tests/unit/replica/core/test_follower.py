@@ -8,7 +8,7 @@ import pytest
 
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import hole_batch
-from flyq.replica.core.engine import MAX_EARLY, SWEEP_SECONDS, Fleet
+from flyq.replica.core.engine import MAX_EARLY, SWEEP_SECONDS, ReplicationEngine
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.messages import DIVERGED, FENCED, GAP, NOT_READY, OK, PartitionPush, PeerFrame
 from flyq.replica.core.outputs import (
@@ -354,7 +354,7 @@ def test_a_push_that_comes_before_its_log_is_open_is_judged_as_soon_as_it_is(
     bench: Bench, epoch: int, code: int
 ) -> None:
     """The leader of a new topic may know of it first; its first records do not wait until it asks again."""
-    fleet = Fleet(bench.around, bench.now)
+    fleet = ReplicationEngine(bench.around, bench.now)
     push = PartitionPush(*TP, epoch, 0, -1, -1, 0, 0, 0, 0, 0)
     fleet.received(PeerFrame(1, 1, 1, 0, (push,)), bench.now)
     assert not bench.acks()
@@ -365,7 +365,7 @@ def test_a_push_that_comes_before_its_log_is_open_is_judged_as_soon_as_it_is(
 def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> None:
     """I18."""
     payload = bytearray(1000)
-    fleet = Fleet(bench.around, bench.now)
+    fleet = ReplicationEngine(bench.around, bench.now)
 
     def push(topic_id: int, size: int = 0) -> None:
         data = memoryview(payload)[:size]
@@ -390,7 +390,7 @@ def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> N
 def test_a_push_that_comes_while_a_new_log_is_marked_unflushed_is_judged_right_after(kept_by_fleet: bool) -> None:
     """Found by a benchmark: the first records of a new topic with flush.policy=os waited for half a second."""
     bench = Bench(2, "os")
-    fleet = Fleet(bench.around, bench.now)
+    fleet = ReplicationEngine(bench.around, bench.now)
     frame = PeerFrame(1, 1, 1, 0, (PartitionPush(*TP, 1, 0, -1, -1, 0, 0, 0, 0, 0),))
     if kept_by_fleet:
         fleet.received(frame, bench.now)

@@ -19,7 +19,7 @@ from flyq.model.errors import (
 )
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
-from flyq.replica.core.engine import Fleet
+from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.messages import DIVERGED, GAP, PeerFrame, pushed_batches
 from flyq.replica.core.outputs import FlushAll, MarkDamaged, SetAside, Sync
 from flyq.replica.core.progress import WATERMARK_SECONDS
@@ -454,7 +454,7 @@ def test_a_failed_flush_ends_the_process(bench: Bench) -> None:
 def test_what_a_follower_was_sent_before_it_took_part_is_sent_again_at_its_first_word() -> None:
     """B1: until then it drops everything; the leader has known of its new life for longer."""
     bench = Bench(1)
-    fleet = Fleet(bench.around, bench.now)
+    fleet = ReplicationEngine(bench.around, bench.now)
     bench.replica = fleet.add(bench.log, bench.state, 2, bench.now)
     bench.run()
     assert bench.pushes(2)

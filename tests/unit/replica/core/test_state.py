@@ -2,13 +2,13 @@
 
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.machine import MetadataMachine
-from flyq.replica.core.state import Surroundings
+from flyq.replica.core.state import ReplicationState
 from flyq.storage.producers.evictions import EVICTION_LEVEL
 
 
 def test_one_older_broker_prevents_producer_eviction() -> None:
     machine = MetadataMachine("c")
-    around = Surroundings(1, 1, machine.image)
+    around = ReplicationState(1, 1, machine.image)
     allowed = []
     for broker, level in ((1, EVICTION_LEVEL), (2, EVICTION_LEVEL - 1)):
         register = RegisterBroker(broker, 1, bytes(8), {}, tried=[(1, bytes(8))], level=level)

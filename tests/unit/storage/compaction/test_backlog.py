@@ -14,8 +14,8 @@ from flyq.storage.compaction.backlog import (
     NOT_COMPACTED,
     TOO_LITTLE,
     YOUNG,
+    CompactionBacklog,
     HeldBack,
-    Outlook,
     outlook_of,
     verdict,
 )
@@ -36,7 +36,7 @@ def look(
     high: int = 1000,
     newest: int = 0,
     due: bool = False,
-) -> Outlook:
+) -> CompactionBacklog:
     """Segments of 10 offsets, the last one active; the n-th has its newest record at `newest` + n."""
     settings = settings or config()
     segments = [SegmentInfo(10 * n, 10 * n + 10, s, newest + n, n < len(sizes) - 1) for n, s in enumerate(sizes)]

@@ -13,7 +13,7 @@ from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, decode_records
 from flyq.records.thinning import emptied_batch, thin_batch
 from flyq.storage.compaction.key_map import KeyMap
-from flyq.storage.compaction.record_filter import Thinner, Written
+from flyq.storage.compaction.record_filter import CompactionFilter, Written
 
 SALT = bytes(16)
 KEYS = st.sampled_from([b"a", b"b", b"a long key of some bytes", None])
@@ -37,13 +37,13 @@ def thinned(
     expired: int = 0,
     protected: Collection[int] = (),
     log_start: int = 0,
-) -> tuple[list[Written], Thinner]:
+) -> tuple[list[Written], CompactionFilter]:
     newest = KeyMap(0, 1000, SALT)
     for data in batches:
         header = parse_header(data)
         records = decode_records(data, header)
         newest.put({r.key: r.offset for r in records if r.key is not None and r.offset < below})
-    thinner = Thinner(newest, below, expired, protected, log_start)
+    thinner = CompactionFilter(newest, below, expired, protected, log_start)
     written = [w for data in batches for w in thinner.feed(parse_header(data), memoryview(data))]
     return [*written, *thinner.end()], thinner
 
@@ -135,7 +135,7 @@ def test_a_batch_that_nobody_can_decode_stays() -> None:
     bad = batch(0, A, A)
     bad[61:64] = b"\xff\xff\xff"
     header = parse_header(bad)
-    thinner = Thinner(KeyMap(0, 10, SALT), 100, 0, ())
+    thinner = CompactionFilter(KeyMap(0, 10, SALT), 100, 0, ())
     (written,) = thinner.feed(header, memoryview(bad))
     assert written.unchanged
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.model.limits import MIB
-from flyq.storage.datadir.disk_reserve import BALLAST_FILE, DiskRoom
+from flyq.storage.datadir.disk_reserve import BALLAST_FILE, DiskReserve
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 BALLAST = f"/d/{BALLAST_FILE}"
@@ -26,7 +26,7 @@ def fill(fs: SimFileSystem, left: int) -> None:
 
 def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
     fs = folder(50 * MIB)
-    room = DiskRoom(fs, "/d", 64 * MIB)
+    room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
     assert fs.file_size(BALLAST) == 2 * MIB
     operations = fs.operations
@@ -36,7 +36,7 @@ def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
 
 def test_no_reserve_no_ballast() -> None:
     fs = folder(50 * MIB)
-    DiskRoom(fs, "/d", 0).look()
+    DiskReserve(fs, "/d", 0).look()
     assert not fs.exists(BALLAST)
 
 
@@ -44,7 +44,7 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
     """Also in a new life, after the ballast was used: what it had held is not for appends."""
     fs = folder(50 * MIB)
     fill(fs, 3 * MIB - 1)
-    room = DiskRoom(fs, "/d", 64 * MIB)
+    room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
     assert room.full
     assert not fs.exists(BALLAST)
@@ -56,7 +56,7 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
 
 def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
     fs = folder(50 * MIB)
-    room = DiskRoom(fs, "/d", 64 * MIB)
+    room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
     fill(fs, 1000)
     room.full = True
@@ -75,7 +75,7 @@ def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
 
 def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted() -> None:
     fs = folder(50 * MIB)
-    room = DiskRoom(fs, "/d", 0)
+    room = DiskReserve(fs, "/d", 0)
     fill(fs, 1000)
     room.full = True
     room.look()
@@ -88,7 +88,7 @@ def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted()
 def test_a_ballast_that_cannot_be_made_leaves_nothing_behind() -> None:
     fs = folder(50 * MIB)
     fs.fail("append", 1, 28, BALLAST)
-    room = DiskRoom(fs, "/d", 64 * MIB)
+    room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
     assert not fs.exists(BALLAST)
     assert room.full
@@ -105,10 +105,10 @@ def test_a_ballast_of_which_a_kill_left_only_a_part_is_completed() -> None:
         fs.limit_space(8 * MIB)
         fs.crash_at(2)
         with pytest.raises(SimulatedCrash):
-            DiskRoom(fs, "/d", MIB).look()
+            DiskReserve(fs, "/d", MIB).look()
         fs.kill()
         parts.add(0 < fs.file_size(BALLAST) < MIB)
-        room = DiskRoom(fs, "/d", MIB)
+        room = DiskReserve(fs, "/d", MIB)
         room.look()
         assert fs.file_size(BALLAST) == MIB and not room.full
     assert True in parts
@@ -118,7 +118,7 @@ def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> Non
     fs = folder(8 * MIB)
     fs.reserve(BALLAST, MIB // 2)
     fill(fs, MIB + MIB // 2 - 1)
-    room = DiskRoom(fs, "/d", MIB)
+    room = DiskReserve(fs, "/d", MIB)
     room.look()
     assert room.full and fs.file_size(BALLAST) == MIB // 2
     fs.unlink("/d/data")
@@ -130,6 +130,6 @@ def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> Non
 def test_a_ballast_larger_than_is_wanted_today_stays() -> None:
     fs = folder(8 * MIB)
     fs.reserve(BALLAST, 2 * MIB)
-    room = DiskRoom(fs, "/d", MIB)
+    room = DiskReserve(fs, "/d", MIB)
     room.look()
     assert fs.file_size(BALLAST) == 2 * MIB and not room.full

@@ -6,7 +6,7 @@ import pytest
 
 from flyq.cli.admin.groups.view import assigned_text, group_document, lag_seconds, layers, ranges
 from flyq.cli.common.durations import short_seconds
-from flyq.client.consumer.offset_lag import Standing
+from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable
 from flyq.model.ids import TopicPartition
 from flyq.protocol.messages.offset import CommittedPartition, GroupInfo, MemberInfo
@@ -22,8 +22,8 @@ def info(**fields: object) -> GroupInfo:
 
 def test_lag_and_owners() -> None:
     found = {
-        (b"g\n", TopicPartition("orders", 0)): Standing(0, 10, 6, 9_000),
-        (b"g\n", TopicPartition("orders", 1)): Standing(0, 3, 3),
+        (b"g\n", TopicPartition("orders", 0)): OffsetLag(0, 10, 6, 9_000),
+        (b"g\n", TopicPartition("orders", 1)): OffsetLag(0, 3, 3),
     }
     document = group_document(info(), NAMES, found, 10_500)
     assert (document["group"], document["lag_records"], document["lag_seconds"]) == ("g\\x0a", 6, 1.5)
@@ -51,11 +51,11 @@ def test_nothing_committed_is_no_lag() -> None:
 @pytest.mark.parametrize(
     ("standing", "seconds"),
     [
-        (None, None), (Standing(0, 5, 0), 0.0), (Standing(0, 5, 2), None), (Standing(0, 5, 2, 400), 0.6),
-        (Standing(0, 5, 2, 4_000), 0.0),
+        (None, None), (OffsetLag(0, 5, 0), 0.0), (OffsetLag(0, 5, 2), None), (OffsetLag(0, 5, 2, 400), 0.6),
+        (OffsetLag(0, 5, 2, 4_000), 0.0),
     ],
 )  # fmt: skip
-def test_lag_in_seconds(standing: Standing | None, seconds: float | None) -> None:
+def test_lag_in_seconds(standing: OffsetLag | None, seconds: float | None) -> None:
     assert lag_seconds(standing, 1_000) == seconds
 
 
