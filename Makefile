@@ -47,7 +47,7 @@ test: $(VENV)/.installed-test
 	$(PY) -m tests.run_all $(ARGS)
 
 lint: $(VENV)/.installed-test
-	$(PY) -m pytest tests/house/test_lint.py tests/house/test_layers.py $(ARGS)
+	$(PY) -m pytest tests/architecture/test_lint.py tests/architecture/test_layers.py $(ARGS)
 
 sim: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"

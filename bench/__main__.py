@@ -41,7 +41,7 @@ from flyq.cli.common.runtime import loop_factory
 
 HERE = Path(__file__).parent
 LATEST = HERE / "results" / "latest.json"
-DOCS = HERE.parent / "docs"
+DOCS = HERE.parent / "docs" / "benchmarks"
 MIB = 1 << 20
 WITH_TLS_TOO = ("produce-100B", "produce-1KiB", "paced-produce", "memory-idle")
 """Of a whole run with `--peer-tls both`; a workload that is asked for by name is always measured both ways."""

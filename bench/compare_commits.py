@@ -1,6 +1,6 @@
 """`python -m bench.compare_commits BASE`: is the working tree faster or slower than a commit?
 
-The same benchmarks run on both, in turns; see "Two versions" in docs/benchmarks.md.
+The same benchmarks run on both, in turns; see "Two versions" in docs/benchmarks/summary.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Results into the documentation: targets and plots in benchmarks.md, every row in benchmark-results.md."""
+"""Results into the documentation: targets and plots in summary.md, every row in results.md."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PLOTTED = {
 
 def write_pages(document: Document, docs: Path) -> list[Path]:
     """Returns the files written. Raises `BadResults` when a page has no place for its part, `OSError`."""
-    main, results = docs / "benchmarks.md", docs / "benchmark-results.md"
+    main, results = docs / "summary.md", docs / "results.md"
     pictures = []
     for name, figures in PLOTTED.items():
         if grid := [panels for figure in figures if (panels := _panels(document.rows, *figure))]:

@@ -2,7 +2,7 @@
 
 Three brokers with default settings and peer TLS. A producer with acks=all writes 1 KiB records as fast as it can for
 some seconds, then half as fast; one consumer and a group of three each read everything. What brokers use, how far
-replicas and readers are behind, and how long single records take is looked at every few seconds. docs/soak.md says how
+replicas and readers are behind, and how long single records take is looked at every few seconds. docs/benchmarks/soak.md says how
 that is judged.
 """
 
@@ -38,7 +38,9 @@ def arguments() -> argparse.ArgumentParser:
     add("--interval", type=float, default=5.0, help="seconds between two samples  [5]")
     add("--folder", type=Path, default=Path(tempfile.gettempdir()), help="put the data here, some 10 GB  [temporary]")
     add("--output", type=Path, default=LATEST, help="results  [bench/results/soak.json]")
-    add("--markdown", action="store_true", help="run nothing; put the results into docs/soak.md, with curves")
+    add(
+        "--markdown", action="store_true", help="run nothing; put the results into docs/benchmarks/soak.md, with curves"
+    )
     return parser
 
 

@@ -1,4 +1,4 @@
-"""The results of a soak in docs/soak.md: a verdict, the curves, and the figures that were compared."""
+"""The results of a soak in docs/benchmarks/soak.md: a verdict, the curves, and the figures that were compared."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from bench.soak.plot import Panel, draw
 from bench.soak.results import Results
 from bench.table import markdown_table, number, replace_results
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[2] / "docs" / "benchmarks"
 BEGIN = "<!-- results of the soak: written by python -m bench.soak --markdown -->"
 HEAD = ("", "unit", "second sixth", "last sixth", "highest", "may be")
 _LEFT_OUT = ("threads", "cpu")

@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.api }} requests to {{ $labels.cluster }} fail"
-          description: "The label `error` of flyq_requests_total has the codes; docs/protocol.md says what they mean."
+          description: "The label `error` of flyq_requests_total has the codes; docs/reference/protocol.md says what they mean."
           runbook: docs/runbook.md#request-errors
 
       - alert: FlyqPartitionErrors
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.api }} requests to {{ $labels.cluster }} fail for some of their partitions or topics"
-          description: "The label `error` of flyq_request_item_errors_total has the codes; docs/protocol.md says what they mean."
+          description: "The label `error` of flyq_request_item_errors_total has the codes; docs/reference/protocol.md says what they mean."
           runbook: docs/runbook.md#request-errors
 
       - alert: FlyqAuthFailures

@@ -1,4 +1,4 @@
-# Prometheus over a cluster of three brokers and its exporter; docs/monitoring.md has the rest.
+# Prometheus over a cluster of three brokers and its exporter; docs/operations/monitoring.md has the rest.
 # Put your addresses in place of localhost. A second cluster gets jobs of its own with another label `cluster`.
 global:
   scrape_interval: 15s
@@ -9,7 +9,7 @@ rule_files:
 
 scrape_configs:
   - job_name: flyq
-    # A cluster with access control, as every new one is, wants these three; docs/monitoring.md makes the token.
+    # A cluster with access control, as every new one is, wants these three; docs/operations/monitoring.md makes the token.
     # scheme: https
     # tls_config: {ca_file: authority.pem}
     # authorization: {credentials_file: flyq.token}

@@ -34,7 +34,7 @@ KINDS = (
     "dead_letter",
     "closed",
 )
-"""Every kind of event; docs/client.md says when each comes."""
+"""Every kind of event; docs/guides/client.md says when each comes."""
 
 _LOUD = {"unreachable", "metadata_failed", "offset_reset", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",

@@ -35,7 +35,7 @@ def _at_least(settings: Any, low: int, *names: str) -> None:
 
 
 class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one client; see docs/client.md for the meanings."""
+    """Of one client; see docs/guides/client.md for the meanings."""
 
     client_id: str = ""
     request_timeout_ms: int = 30_000

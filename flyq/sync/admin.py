@@ -1,4 +1,4 @@
-"""Topics, configurations, offsets and logs for threads. Written by tests/house/write_sync.py."""
+"""Topics, configurations, offsets and logs for threads. Written by tools/write_sync.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The consumer's calls that only pass on to the asyncio consumer. Written by tests/house/write_sync.py."""
+"""The consumer's calls that only pass on to the asyncio consumer. Written by tools/write_sync.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Users, tokens, rules and quotas for threads. Written by tests/house/write_sync.py."""
+"""Users, tokens, rules and quotas for threads. Written by tools/write_sync.py."""
 
 from __future__ import annotations
 

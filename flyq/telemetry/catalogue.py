@@ -1,4 +1,4 @@
-"""Every metric of a broker: name, type, labels and meaning; `docs/metrics.md` is written from it.
+"""Every metric of a broker: name, type, labels and meaning; `docs/reference/metrics.md` is written from it.
 
 Names follow Prometheus: base units, `_total` for what only grows, `_seconds`, `_bytes`, `_ratio`, `_info`. Names and
 labels are promises: dashboards and alerts of other people are built on them.

@@ -23,7 +23,7 @@ _KEPT_TOPICS = 5
 
 
 class Promise(NamedTuple):
-    """What producers of one kind are promised (docs/producers.md). `allowed`: anomalies that are none for them.
+    """What producers of one kind are promised (docs/guides/producers.md). `allowed`: anomalies that are none for them.
     `keeps_acknowledged`: an acknowledged record is there; otherwise only what was read stays."""
 
     topic: str

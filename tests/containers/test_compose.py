@@ -62,7 +62,7 @@ def deployed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
 
 
 def run(deployed: Deployed, *arguments: str, data: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-    """A command, as docs/deploy.md says."""
+    """A command, as docs/operations/deploy.md says."""
     command = [sys.executable, "-m", "flyq", *arguments, "--config", str(deployed.client_file)]
     return subprocess.run(command, env=environment(), input=data, capture_output=True, check=False, timeout=60)
 

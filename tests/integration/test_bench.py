@@ -224,6 +224,6 @@ def test_a_whole_run_has_one_broker_then_three() -> None:
 
 
 def test_every_workload_is_documented() -> None:
-    page = (ROOT / "docs" / "benchmark-method.md").read_text()
+    page = (ROOT / "docs" / "benchmarks" / "method.md").read_text()
     for workload in (*WORKLOADS, *CLUSTER_WORKLOADS):
         assert workload in page

@@ -107,7 +107,7 @@ def test_of_latencies_the_lowest_is_the_one_to_beat() -> None:
 @pytest.fixture
 def docs(tmp_path: Path) -> Path:
     (tmp_path / "images").mkdir()
-    for page in (ROOT / "docs").glob("benchmark*.md"):
+    for page in (ROOT / "docs" / "benchmarks").glob("*.md"):
         shutil.copy(page, tmp_path)
     return tmp_path
 

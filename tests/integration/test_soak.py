@@ -154,5 +154,5 @@ def test_a_slice_has_every_record_once(tmp_path: Path) -> None:
 
 
 def test_the_page_has_a_place_for_results() -> None:
-    page = (ROOT / "docs" / "soak.md").read_text()
+    page = (ROOT / "docs" / "benchmarks" / "soak.md").read_text()
     assert END in page[page.index(BEGIN) :]

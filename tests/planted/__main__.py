@@ -3,7 +3,7 @@
     python -m tests.planted --minutes 10 [--first SEED] [--only WORDS] [--write]
 
 The first seed is taken from the clock, so nobody has run the seeds before. Prints for each breakage what found it, the
-seed and the seconds; `--write` puts that into `docs/chaos.md`. Exit code 1 if one was not found, or if the seed fails
+seed and the seconds; `--write` puts that into `docs/internals/fault-testing.md`. Exit code 1 if one was not found, or if the seed fails
 without the breakage too.
 """
 
@@ -16,11 +16,11 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from tests.house.write_docs import replaced
 from tests.planted.hunt import Found, NotFound, hunt
 from tests.planted.patches import ROOT, Breakage, PatchOutdated, breakages
+from tools.write_docs import replaced
 
-DOCUMENT = ROOT / "docs" / "chaos.md"
+DOCUMENT = ROOT / "docs" / "internals" / "fault-testing.md"
 
 
 def main() -> int:
@@ -29,7 +29,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=int(time.time()) * 1000, help="the first seed")
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--only", default="", help="names that hold this")
-    which.add_argument("--write", action="store_true", help="the results into docs/chaos.md")
+    which.add_argument("--write", action="store_true", help="the results into docs/internals/fault-testing.md")
     options = parser.parse_args()
     chosen = [breakage for breakage in breakages() if options.only in breakage.name]
     print(f"{len(chosen)} breakages, seeds from {options.first} on", flush=True)

@@ -1,4 +1,4 @@
-"""Each row of docs/guarantees.md about loss, as a story over the shipped machines (REPLICATION S6); see `driver`.
+"""Each row of docs/reference/guarantees.md about loss, as a story over the shipped machines (REPLICATION S6); see `driver`.
 
 An acknowledged record is `a`, `b` ...; what the row allows to be lost is `x`.
 """
@@ -240,7 +240,7 @@ NAMED = re.compile(r"`(tests/[\w/.]+\.py)::(\w+)(?:\[([^\]`]+)\])?`")
 
 def named() -> list[tuple[str, str, str]]:
     """(file, test, parameter) of every test that the document names."""
-    return NAMED.findall((ROOT / "docs" / "guarantees.md").read_text())
+    return NAMED.findall((ROOT / "docs" / "reference" / "guarantees.md").read_text())
 
 
 def test_every_row_names_tests_that_are_there() -> None:
@@ -260,7 +260,7 @@ def test_every_story_is_in_the_document() -> None:
 
 def test_no_row_is_without_a_test() -> None:
     heads = ("| `acks` |", "| producer |", "| consumer |")
-    lines = (ROOT / "docs" / "guarantees.md").read_text().splitlines()
+    lines = (ROOT / "docs" / "reference" / "guarantees.md").read_text().splitlines()
     rows = [line for line in lines if line.startswith("| ") and not line.startswith(heads)]
     assert len(rows) > 20
     for row in rows:

@@ -185,15 +185,13 @@ def _files(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int
 
 def _certificates(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, now_ms: int) -> Iterator[Finding]:
     for problem in dict.fromkeys(certificate.problem for certificate in about.certificates if certificate.problem):
-        advice = (
-            "replace the files before restarting the broker, and verify them with flyq config check (docs/deploy.md)"
-        )
+        advice = "replace the files before restarting the broker, and verify them with flyq config check (docs/operations/deploy.md)"
         yield Finding(ERROR, codes.CERTIFICATE, what, problem, advice)
     for certificate in about.certificates:
         left = certificate.expires_ms - now_ms
         if left < CERTIFICATE_DAYS * DAY_MS:
             when = f"ends in {max(0, left) // DAY_MS} days" if left > 0 else "has expired"
-            advice = "make a new one and restart the broker, one broker after the other (docs/deploy.md)"
+            advice = "make a new one and restart the broker, one broker after the other (docs/operations/deploy.md)"
             severity = WARNING if left > 0 else ERROR
             yield Finding(severity, codes.CERTIFICATE, what, f"its {certificate.use} certificate {when}", advice)
     if about.exposed:

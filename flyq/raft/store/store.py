@@ -60,7 +60,7 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
         raise ConfigError(
             f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
             "without cluster.brokers, and give the cluster member a data directory of its own; see "
-            "docs/metadata.md#standalone-brokers"
+            "docs/internals/metadata.md#standalone-brokers"
         )
 
 

@@ -1,6 +1,6 @@
 """The data folder itself: lock, `flyq.meta`, and what lies in it.
 
-The layout is described in docs/file-formats.md. Unknown entries are left alone.
+The layout is described in docs/reference/file-formats.md. Unknown entries are left alone.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The JSON documents have the keys that docs/cli.md promises."""
+"""The JSON documents have the keys that docs/reference/cli.md promises."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ import pytest
 from tests.support.commands import Flyq
 
 TABLE = (
-    (Path(__file__).parents[3] / "docs" / "cli.md").read_text().partition("## JSON documents")[2].partition("\n## ")[0]
+    (Path(__file__).parents[3] / "docs" / "reference" / "cli.md")
+    .read_text()
+    .partition("## JSON documents")[2]
+    .partition("\n## ")[0]
 )
 
 
@@ -30,7 +33,7 @@ def promised(command: str) -> dict[str, list[str] | None]:
                 name, _, rows = part.partition(" [")
                 keys[name] = rows.rstrip("]").split() if rows else None
             return keys
-    raise AssertionError(f"docs/cli.md has no document of {command}")
+    raise AssertionError(f"docs/reference/cli.md has no document of {command}")
 
 
 def names(cell: str) -> list[str]:

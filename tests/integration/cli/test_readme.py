@@ -125,7 +125,7 @@ def test_the_program(shell: dict[str, str], tmp_path: Path) -> None:
 
 def test_the_table_of_documents_is_prose() -> None:
     table = README.partition("<!-- begin: documents -->")[2].partition("<!-- end: documents -->")[0]
-    assert "docs/client.md" in table
+    assert "docs/guides/client.md" in table
     assert "```" not in table
 
 

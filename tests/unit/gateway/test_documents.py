@@ -1,4 +1,4 @@
-"""docs/protocol.md and docs/http.md say what the code does."""
+"""docs/reference/protocol.md and docs/reference/http.md say what the code does."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from flyq.protocol.frame import FRAME_SIZE
 from flyq.protocol.messages.core import Message
 
 ROOT = Path(__file__).parents[3]
-PROTOCOL = (ROOT / "docs" / "protocol.md").read_text()
-HTTP = (ROOT / "docs" / "http.md").read_text()
+PROTOCOL = (ROOT / "docs" / "reference" / "protocol.md").read_text()
+HTTP = (ROOT / "docs" / "reference" / "http.md").read_text()
 
 
 def structs(kind: Any, seen: dict[type, None]) -> dict[type, None]:

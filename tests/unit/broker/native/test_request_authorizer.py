@@ -35,7 +35,7 @@ from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.authz.permissions import OPERATIONS, RIGHTS
 from flyq.telemetry.metrics import Metrics
 
-SECURITY = (Path(__file__).parents[4] / "docs" / "security.md").read_text()
+SECURITY = (Path(__file__).parents[4] / "docs" / "operations" / "security.md").read_text()
 OP, KIND = Operation, ResourceKind
 ANN = "User:ann"
 ORDERS, SECRETS, OFFSETS = 1, 2, 3
@@ -123,7 +123,7 @@ TO_ALL_USERS = {apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESC
 
 
 def needs_text(api: Api) -> str:
-    """What docs/security.md says of it."""
+    """What docs/operations/security.md says of it."""
     if api in OPEN:
         return "nothing"
     if api in TO_ALL_USERS:

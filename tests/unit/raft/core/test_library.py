@@ -227,7 +227,7 @@ def test_removing_a_guard_fails_a_test(defect: str) -> None:
 def test_every_guard_is_tested_and_documented() -> None:
     source = "".join(path.read_text() for path in Path(library.__file__).parent.glob("*.py"))
     assert sorted(re.findall(r"# Defect ([a-z-]+):", source)) == sorted(GUARDS)
-    manual = (Path(__file__).parents[4] / "docs" / "raft.md").read_text()
+    manual = (Path(__file__).parents[4] / "docs" / "internals" / "raft.md").read_text()
     assert [defect for defect in GUARDS if f"| `{defect}` |" not in manual] == []
 
 

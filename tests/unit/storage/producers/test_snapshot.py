@@ -220,7 +220,7 @@ def test_a_roll_without_room_leaves_no_temporary_file(kind: str, name: str) -> N
 
 
 def test_the_format_stays(tmp_path: Path) -> None:
-    """docs/file-formats.md; the golden file is never edited."""
+    """docs/reference/file-formats.md; the golden file is never edited."""
     golden = Path(__file__).parents[3] / "formats" / "producer_snapshot.bin"
     table = ProducerTable()
     for n in range(7):

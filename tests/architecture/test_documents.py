@@ -1,0 +1,81 @@
+"""What the documents say follows from the program, and every link and document is there."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from flyq.groups.assignors import ASSIGNORS
+from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
+from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
+from flyq.storage.compaction.swap import SWAP_SUFFIX
+from flyq.storage.producers.snapshot import SNAPSHOT_SUFFIX
+from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
+from flyq.storage.segment.retention import RETENTION_STRATEGIES
+from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
+from flyq.storage.segment.torn_tail import CUT_SUFFIX
+from tools.write_docs import FILES, PARTS, commands, replaced
+
+ROOT = Path(__file__).parents[2]
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+
+
+@pytest.mark.parametrize("name", list(PARTS))
+def test_generated_parts_are_up_to_date(name: str) -> None:
+    file, make = PARTS[name]
+    text = (ROOT / file).read_text()
+    # words, not lines: how help is wrapped may differ between versions of click
+    assert replaced(text, name, make()).split() == text.split(), f"run python tools/write_docs.py ({file}, {name})"
+
+
+@pytest.mark.parametrize("file", list(FILES))
+def test_generated_files_are_up_to_date(file: str) -> None:
+    assert (ROOT / file).read_text() == FILES[file](), f"run python tools/write_docs.py ({file})"
+
+
+def test_every_command_is_documented() -> None:
+    names = [name for name, _ in commands()]
+    assert len(names) > 30
+    text = (ROOT / "docs" / "reference" / "cli.md").read_text()
+    assert re.findall(r"^### (flyq.*)$", text, re.MULTILINE) == names
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
+def test_links_lead_somewhere(document: Path) -> None:
+    for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", document.read_text()):
+        assert (document.parent / target).exists(), f"{document.name} links to {target}"
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
+def test_nothing_is_left_for_later(document: Path) -> None:
+    assert not re.search(r"\b(TODO|FIXME|XXX|TBD)\b", document.read_text())
+
+
+def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:
+    text = "".join(document.read_text() for document in (ROOT / "docs").rglob("*.md"))
+    source = "".join(module.read_text() for module in (ROOT / "flyq").rglob("*.py"))
+    kinds = set(re.findall(r'= Registry\("([a-z-]+)"\)', source))
+    assert kinds >= {"retention", "compaction", "index-strategy", "partitioner", "assignor"}
+    for kind in kinds:
+        assert f"`flyq.{kind}`" in text, kind
+    for registry in (RETENTION_STRATEGIES, COMPACTION_STRATEGIES, INDEX_STRATEGIES, ASSIGNORS):
+        for name in registry.names():
+            assert re.search(rf"[`=]{name}`", text), name
+
+
+def test_every_setting_of_a_group_stands_where_clients_look() -> None:
+    text = (ROOT / "docs" / "guides" / "client.md").read_text()
+    assert [key for key in GROUP_CONFIG_KEYS if f"| `{key}` |" not in text] == []
+
+
+def test_every_kind_of_segment_file_is_documented() -> None:
+    text = (ROOT / "docs" / "reference" / "file-formats.md").read_text()
+    for suffix in (*SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, DELETED_SUFFIX, SWAP_SUFFIX, CUT_SUFFIX):
+        assert re.search(rf"`(<offset>)?{re.escape(suffix)}(<N>)?`", text), suffix
+
+
+def test_part_markers_are_needed() -> None:
+    with pytest.raises(ValueError, match="there is no part"):
+        replaced("nothing here", "commands", "x")

@@ -1,0 +1,59 @@
+"""Dashboards and alerts read metrics that there are, by labels that these have."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from flyq.cli.exporter import names as exporter_names
+from flyq.telemetry.catalogue import METRICS
+from tools.dashboards import DASHBOARDS
+from tools.write_dashboards import FOLDER, files
+
+ROOT = Path(__file__).parents[2]
+PROMETHEUS = ROOT / "deploy" / "prometheus"
+OF_TARGETS = {"cluster", "instance", "job", "le"}
+"""Labels that Prometheus and its configuration add."""
+KNOWN = {name: {*metric.labels} for name, metric in exporter_names.ALL.items()} | {"up": set()}
+HISTOGRAMS = [name for name, metric in METRICS.items() if metric.kind == "histogram"]
+KNOWN |= {name + end: KNOWN[name] for name in HISTOGRAMS for end in ("_bucket", "_sum", "_count")}
+
+
+def expressions() -> Iterator[tuple[str, str]]:
+    """(where, expression)"""
+    for dashboard in DASHBOARDS:
+        for panel in dashboard.panels:
+            for expression in panel.queries.values():
+                yield f"{dashboard.name}: {panel.title}", expression.replace("{@}", "").replace("@,", "")
+    text = (PROMETHEUS / "alerts.yml").read_text()
+    for name, expression in re.findall(r"- alert: (\w+)\n +expr: (.+?)\n +(?:for|labels):", text, re.DOTALL):
+        yield name, expression
+
+
+@pytest.mark.parametrize(("where", "expression"), list(expressions()), ids=lambda text: text if len(text) < 60 else "")
+def test_names_and_labels_are_known(where: str, expression: str) -> None:
+    names = set(re.findall(r"\b(?:flyq|kafka|process)_\w+|\bup\b", expression))
+    assert names, where
+    assert names <= set(KNOWN), names - set(KNOWN)
+    labels = set(re.findall(r"(\w+)\s*(?:=~|!=|=)\s*\"", expression))
+    for listed in re.findall(r"\b(?:by|on) \(([^)]*)\)", expression):
+        labels |= set(listed.split(", "))
+    assert labels <= OF_TARGETS.union(*(KNOWN[name] for name in names)), labels
+
+
+def test_dashboards_are_up_to_date() -> None:
+    there = {path: path.read_text() for path in FOLDER.glob("*.json")}
+    assert there == files(), "run python tools/write_dashboards.py"
+
+
+def test_nothing_is_counted_twice() -> None:
+    """What brokers and the exporter both tell is taken from the brokers."""
+    [pattern] = re.findall(r"regex: (.+)", (PROMETHEUS / "prometheus.yml").read_text())
+    own = {metric.name for metrics in exporter_names.SECTIONS.values() for metric in metrics}
+    source = (ROOT / "flyq" / "cli" / "exporter_metrics.py").read_text()
+    both = {name for name in METRICS if f'"{name}"' in source}
+    assert len(both) > 10
+    assert {name for name in both | own if re.fullmatch(pattern, name)} == both

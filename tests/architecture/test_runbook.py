@@ -1,0 +1,92 @@
+"""docs/runbook.md has an entry for each reason that the program gives and for each alert, and for nothing else."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+from flyq.broker.monitoring import health_partitions
+from flyq.model import reasons
+from flyq.model.reasons import CODES
+
+ROOT = Path(__file__).parents[2]
+TEXT = (ROOT / "docs" / "runbook.md").read_text()
+ENTRIES = re.findall(r"^### (.+)$", TEXT, re.MULTILINE)
+OF_ALERTS = re.findall(r"^### (.+)$", TEXT.partition("\n## Alerts\n")[2], re.MULTILINE)
+ALERTS = (ROOT / "deploy" / "prometheus" / "alerts.yml").read_text()
+CONSTANTS = {name: value for name, value in vars(reasons).items() if name.isupper() and isinstance(value, str)}
+
+
+def test_an_entry_for_each_code() -> None:
+    assert len(ENTRIES) == len(set(ENTRIES))
+    assert set(ENTRIES) - set(OF_ALERTS) == CODES == set(CONSTANTS.values())
+
+
+def test_alerts_name_their_entries() -> None:
+    named = re.findall(r"^ +runbook: docs/runbook\.md#(.+)$", ALERTS, re.MULTILINE)
+    assert len(named) == ALERTS.count("- alert: ") > 20
+    assert set(OF_ALERTS) <= set(named) <= {*ENTRIES, "{{ $labels.code }}"}
+
+
+@pytest.mark.parametrize("code", ENTRIES)
+def test_entries_say_something(code: str) -> None:
+    entry = re.split(r"^#+ ", TEXT.partition(f"\n### {code}\n")[2], maxsplit=1, flags=re.MULTILINE)[0]
+    assert len(entry.split()) > 15, f"{code} says nothing"
+
+
+def used_names() -> set[str]:
+    """Constants of `reasons` that the program reads."""
+    found: set[str] = set()
+    for path in (ROOT / "flyq").rglob("*.py"):
+        if path.name == "reasons.py":
+            continue
+        tree = ast.parse(path.read_text())
+        attributes = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
+        imported = {
+            alias.name
+            for node in ast.walk(tree)
+            if isinstance(node, ast.ImportFrom) and node.module == "flyq.model.reasons"
+            for alias in node.names
+        }
+        imports_it = any(
+            isinstance(node, ast.ImportFrom)
+            and node.module == "flyq.model"
+            and any(a.name == "reasons" for a in node.names)
+            for node in ast.walk(tree)
+        )
+        found |= imported | (attributes if imports_it else set())
+    return found & set(CONSTANTS)
+
+
+def test_each_code_is_given_by_something() -> None:
+    assert used_names() == set(CONSTANTS)
+
+
+def test_no_code_is_given_that_is_not_in_the_table() -> None:
+    """Kinds of partitions' problems, and findings, are made of the table's constants: no literal stands in for one."""
+    literal = re.compile(r"\b(?:Finding|Reason|ReasonInfo|Problem)\(\s*(?:[A-Z]+,\s*)?f?\"[a-z-]+\"")
+    for path in (*(ROOT / "flyq" / "broker").rglob("*.py"), *(ROOT / "flyq" / "cli").glob("*.py")):
+        assert not literal.search(path.read_text()), path
+    kinds = {value for name, value in vars(health_partitions).items() if name.isupper() and isinstance(value, str)}
+    assert kinds <= CODES
+
+
+def test_the_protocol_names_the_kinds() -> None:
+    protocol = (ROOT / "docs" / "reference" / "protocol.md").read_text()
+    for code in (
+        reasons.OFFLINE,
+        reasons.LEADERLESS,
+        reasons.UNDER_MIN_ISR,
+        reasons.UNDER_REPLICATED,
+        reasons.FOLLOWER_LAG,
+    ):
+        assert f"`{code}`" in protocol
+
+
+def test_where_the_entry_is() -> None:
+    file, _, code = reasons.runbook(reasons.CLOCK).partition("#")
+    assert (ROOT / file).is_file()
+    assert code in ENTRIES

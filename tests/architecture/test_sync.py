@@ -1,0 +1,122 @@
+"""The two faces of the client have the same names, signatures and promises."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from typing import Any
+
+import pytest
+
+from flyq import sync
+from flyq.client import api, records
+from flyq.client.admin import admin
+from flyq.client.consumer import consumer
+from flyq.client.group import consumer as group_consumer
+from flyq.client.producer import batch, producer
+from tools.write_sync import FACES, ROOT, Face, content
+
+PAIRS: list[tuple[type[Any], type[Any]]] = [
+    (api.Client, sync.Client),
+    (admin.Admin, sync.Admin),
+    (producer.Producer, sync.Producer),
+    (consumer.Consumer, sync.Consumer),
+    (batch.Delivery, sync.Delivery),
+    (group_consumer.GroupConsumer, sync.Consumer),
+    (records.ConsumerBatch, sync.ConsumerBatch),
+]
+RENAMED = {"aclose": "close", "__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__"}
+LEFT_OUT = {
+    ("Admin", "ask_brokers"),  # gives its function an asyncio connection
+    ("Delivery", "__await__"),  # result() waits
+    ("GroupConsumer", "__aenter__"),  # one class here for consumers with a group and without
+}
+MORE_ARGUMENTS = {("Delivery", "result"): ["timeout"], ("Delivery", "exception"): ["timeout"]}
+"""What only a thread needs: it cannot put `asyncio.timeout` around."""
+
+
+def public(cls: type[Any]) -> dict[str, Any]:
+    """Methods and properties of a class and its bases that users see."""
+    found: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        for name, member in vars(base).items():
+            if not base.__module__.startswith("flyq.") or not (
+                inspect.isfunction(member) or isinstance(member, property)
+            ):
+                continue
+            if not name.startswith("_") or name in {"__await__", *RENAMED, *RENAMED.values()}:
+                found[name] = member
+    return found
+
+
+def blocking(annotation: str) -> str:
+    """An annotation of the asyncio client as a thread's."""
+    return re.sub(r"\bAsync(Iterator|Generator)\b", r"\1", annotation)
+
+
+def parameters(member: Any) -> list[tuple[str, Any, Any, str]]:
+    signature = inspect.signature(member)
+    return [(p.name, p.kind, p.default, blocking(str(p.annotation))) for p in signature.parameters.values()]
+
+
+CASES = [
+    pytest.param(ours, twin, name, id=f"{ours.__name__}.{name}")
+    for ours, twin in PAIRS
+    for name in public(ours)
+    if (ours.__name__, name) not in LEFT_OUT
+]
+
+
+@pytest.mark.parametrize(("ours", "twin", "name"), CASES)
+def test_every_call_has_its_twin(ours: type[Any], twin: type[Any], name: str) -> None:
+    member = public(ours)[name]
+    other = public(twin).get(RENAMED.get(name, name))
+    assert other is not None, (
+        f"flyq.sync.{twin.__name__} lacks {name}: run `python tools/write_sync.py`, or write it by hand and add "
+        "it to BY_HAND there"
+    )
+    assert not inspect.iscoroutinefunction(other)
+    assert not inspect.isasyncgenfunction(other)
+    assert isinstance(other, property) == isinstance(member, property)
+    if isinstance(member, property):
+        assert inspect.signature(other.fget).return_annotation == inspect.signature(member.fget).return_annotation
+        return
+    more = MORE_ARGUMENTS.get((ours.__name__, name), [])
+    assert [p for p in parameters(other) if p[0] not in more] == parameters(member)
+    returns = blocking(str(inspect.signature(member).return_annotation))
+    assert str(inspect.signature(other).return_annotation) == returns
+
+
+def test_nothing_is_more_than_a_twin() -> None:
+    """What only one face has would be missed on the other."""
+    for ours, twin in PAIRS:
+        renamed = {RENAMED.get(name, name) for name in public(ours)}
+        data = {name for base in ours.__mro__ for name in getattr(base, "__annotations__", {})}
+        extra = set(public(twin)) - renamed - data
+        # attributes of the asyncio classes that are read-only properties here
+        allowed = {"Client": {"settings", "events"}, "Producer": {"settings"}}
+        allowed |= {"Consumer": {"settings", "subscribe"}, "GroupConsumer": {"settings"}}
+        assert extra <= allowed.get(ours.__name__, set()), extra
+
+
+def test_connect() -> None:
+    assert parameters(sync.connect) == parameters(api.connect)
+
+
+@pytest.mark.parametrize("face", FACES, ids=lambda face: face.name)
+def test_what_is_written_by_the_program_is_up_to_date(face: Face) -> None:
+    assert (ROOT / face.path).read_text() == content(face), "run `python tools/write_sync.py`"
+
+
+def test_the_check_sees_what_is_missing() -> None:
+    class Ours:
+        async def commit(self, offset: int = 0) -> None: ...
+
+    Ours.__module__ = "flyq.client.x"
+    assert set(public(Ours)) == {"commit"}
+    with pytest.raises(AssertionError, match="lacks commit"):
+        test_every_call_has_its_twin(Ours, sync.Producer, "commit")
+
+
+def test_py_typed() -> None:
+    assert (ROOT / "flyq" / "py.typed").exists()

@@ -1,0 +1,95 @@
+"""The wheel builds, installs into a clean environment, and works there."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from flyq.version import __version__
+
+ROOT = Path(__file__).parents[2]
+
+
+def run(*command: str | Path) -> str:
+    env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300, cwd="/", env=env)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+@pytest.fixture(scope="module")
+def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("dist")
+    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", folder, ROOT)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def installed(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Folder of a virtual environment with the wheel and nothing else; what it depends on is lent by this one's."""
+    venv = tmp_path_factory.mktemp("clean") / "venv"
+    run(sys.executable, "-m", "venv", "--without-pip", venv)
+    [wheel] = dist.glob("*.whl")
+    run(
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        venv / "bin" / "python",
+        "install",
+        "--no-index",
+        "--no-deps",
+        "-q",
+        wheel,
+    )
+    [site] = venv.glob("lib/python*/site-packages")
+    (site / "lent.pth").write_text(sysconfig.get_path("purelib") + "\n")
+    return venv
+
+
+def test_the_wheel_holds_the_package_and_nothing_else(dist: Path) -> None:
+    [wheel] = dist.glob("*.whl")
+    assert wheel.name == f"flyq-{__version__}-py3-none-any.whl"
+    names = set(zipfile.ZipFile(wheel).namelist())
+    there = {str(p.relative_to(ROOT)) for p in (ROOT / "flyq").rglob("*") if p.suffix in (".py", ".typed")}
+    there |= {str(p.relative_to(ROOT)) for p in (ROOT / "flyq/gateway/ui").rglob("*") if p.is_file()}
+    assert {name for name in names if name.startswith("flyq/")} >= there
+    assert "flyq/py.typed" in names
+    assert any(name.endswith("licenses/LICENSE") for name in names)
+    assert {name.split("/")[0] for name in names} == {"flyq", f"flyq-{__version__}.dist-info"}
+
+
+def test_the_source_distribution_can_be_tested(dist: Path) -> None:
+    [sdist] = dist.glob("*.tar.gz")
+    with tarfile.open(sdist) as archive:
+        names = {name.partition("/")[2] for name in archive.getnames()}
+    assert {
+        "README.md",
+        "LICENSE",
+        "Makefile",
+        "pyproject.toml",
+        "tests/architecture/test_wheel.py",
+        "flyq/__main__.py",
+    } <= names
+
+
+def test_the_installed_command_works(installed: Path) -> None:
+    assert run(installed / "bin" / "flyq", "--version") == f"flyq {__version__}\n"
+    where = run(installed / "bin" / "python", "-c", "import flyq; print(flyq.__file__)").strip()
+    assert Path(where).is_relative_to(installed)
+    assert "segment_bytes" in run(installed / "bin" / "flyq", "config", "show")
+
+
+def test_the_package_is_typed_for_its_users(installed: Path, tmp_path: Path) -> None:
+    program = tmp_path / "program.py"
+    program.write_text("import flyq\nmessage = flyq.Message(b'v', key=b'k')\nreveal_type(message.key)\n")
+    python = ("--python-executable", installed / "bin" / "python")
+    out = run(sys.executable, "-m", "mypy", "--strict", *python, "--cache-dir", tmp_path / "cache", program)
+    assert "bytes | None" in out

@@ -1,0 +1,321 @@
+"""What the dashboards in deploy/grafana show, a few lines for each panel; `write_dashboards` makes JSON of it. In
+expressions `@` is the choice that is made at the top of the dashboard.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+NUMBER, SECONDS, BYTES, RATE, BYTES_RATE, SHARE = "short", "s", "bytes", "cps", "Bps", "percentunit"
+
+
+class Panel(NamedTuple):
+    """`queries`: legend to expression. `bad`: from this value on it is red."""
+
+    title: str
+    queries: dict[str, str]
+    unit: str = NUMBER
+    kind: str = "timeseries"
+    text: str = ""
+    bad: float | None = None
+
+
+class Dashboard(NamedTuple):
+    """`choices`: variables at its top, each with where its values come from."""
+
+    name: str
+    title: str
+    choices: dict[str, str]
+    panels: tuple[Panel, ...]
+
+
+def stat(title: str, expression: str, text: str, bad: float | None = 1, unit: str = NUMBER) -> Panel:
+    return Panel(title, {"": expression}, unit, "stat", text, bad)
+
+
+def table(title: str, expression: str, text: str) -> Panel:
+    return Panel(title, {"": expression}, kind="table", text=text)
+
+
+def p99(name: str, by: str, more: str = "") -> str:
+    """The time that one of a hundred exceeds."""
+    return f"histogram_quantile(0.99, sum by ({by}, le) (rate({name}_bucket{{@{more}}}[$__rate_interval])))"
+
+
+def worst(by: str, name: str) -> str:
+    """The largest of those that differ in nothing of `by`."""
+    return f"max by ({by}) ({name}{{@}})"
+
+
+def total(by: str, name: str) -> str:
+    return f"sum by ({by}) ({name}{{@}})"
+
+
+def rate(name: str, by: str, more: str = "") -> str:
+    return f"sum by ({by}) (rate({name}{{@{more}}}[$__rate_interval]))"
+
+
+CLUSTER = Dashboard(
+    "cluster",
+    "FlyQ: cluster",
+    {},
+    (
+        stat("Brokers", "min(flyq_cluster_brokers{@})", "That take part, as the broker sees it that sees fewest", None),
+        stat(
+            "Brokers missing",
+            "max(flyq_cluster_brokers_configured{@}) - min(flyq_cluster_brokers{@})",
+            "Of those that there should be",
+        ),
+        stat(
+            "Without a leader",
+            "sum(max by (cluster) (flyq_partitions_leaderless{@}))",
+            "Partitions that nobody can read or write",
+        ),
+        stat(
+            "Refusing acks=all",
+            "sum(max by (cluster) (flyq_partitions_under_min_isr{@}))",
+            "Partitions with fewer replicas in sync than min.insync.replicas",
+        ),
+        stat(
+            "Under-replicated",
+            "sum(max by (cluster) (flyq_partitions_under_replicated{@}))",
+            "Partitions that lack a replica",
+        ),
+        stat("Reasons for concern", "count(flyq_health_problems{@} > 0) or vector(0)", "See the table below"),
+        Panel("Records written", {"{{cluster}}": rate("flyq_topic_received_records_total", "cluster")}, RATE),
+        Panel(
+            "Bytes",
+            {
+                "written": rate("flyq_topic_received_bytes_total", "cluster"),
+                "read": rate("flyq_topic_sent_bytes_total", "cluster"),
+            },
+            BYTES_RATE,
+        ),
+        Panel(
+            "Time to produce",
+            {"{{instance}}": p99("flyq_request_duration_seconds", "instance", ',api="produce",stage="total"')},
+            SECONDS,
+            text="One request of a hundred takes longer",
+            bad=0.1,
+        ),
+        Panel("Requests", {"{{api}}": rate("flyq_requests_total", "api")}, RATE),
+        Panel(
+            "Errors",
+            {
+                "{{api}} {{error}}": rate("flyq_requests_total", "api, error", ',error!="0"'),
+                "{{api}} {{error}} in part": rate("flyq_request_item_errors_total", "api, error"),
+            },
+            RATE,
+            text="By their codes; docs/reference/protocol.md says what they mean",
+        ),
+        Panel(
+            "Groups that are late",
+            {"{{group}}": "topk(10, max by (group) (flyq_consumer_group_lag_seconds{@}))"},
+            SECONDS,
+            text="Age of the next record to read",
+            bad=300,
+        ),
+        table(
+            "What needs attention",
+            "max by (instance, code) (flyq_health_problems{@}) > 0",
+            "docs/runbook.md has an entry for each code",
+        ),
+        table(
+            "Partitions with a problem", worst("topic, partition, kind", "flyq_partition_problem"), "From flyq exporter"
+        ),
+        Panel(
+            "Replicas",
+            {
+                "fell out of sync": "sum(increase(flyq_isr_shrinks_total{@}[$__rate_interval]))",
+                "came back": "sum(increase(flyq_isr_expands_total{@}[$__rate_interval]))",
+            },
+        ),
+    ),
+)
+
+TOPICS = Dashboard(
+    "topics",
+    "FlyQ: topics and partitions",
+    {"topic": "flyq_partition_high_watermark"},
+    (
+        Panel("Records written", {"{{topic}}": rate("flyq_topic_received_records_total", "topic")}, RATE),
+        Panel("Bytes written", {"{{topic}}": rate("flyq_topic_received_bytes_total", "topic")}, BYTES_RATE),
+        Panel("Bytes read", {"{{topic}}": rate("flyq_topic_sent_bytes_total", "topic")}, BYTES_RATE),
+        Panel(
+            "Offsets in the log",
+            {
+                "{{topic}}": (
+                    "sum by (topic) (max by (topic, partition) (flyq_partition_high_watermark{@})"
+                    " - max by (topic, partition) (flyq_partition_log_start_offset{@}))"
+                )
+            },
+        ),
+        Panel(
+            "Size",
+            {"{{topic}}": total("topic", "flyq_partition_log_size_bytes")},
+            BYTES,
+            text="On all brokers together",
+        ),
+        Panel("Segments", {"{{topic}}": total("topic", "flyq_partition_segments")}, text="On all brokers together"),
+        Panel(
+            "Leaders",
+            {"{{instance}}": total("instance", "flyq_partition_is_leader")},
+            text="Partitions that each broker leads",
+        ),
+        Panel(
+            "Followers behind",
+            {"{{topic}} on {{follower}}": worst("topic, follower", "flyq_follower_lag_records")},
+            text="Records that the worst partition lacks",
+        ),
+        Panel(
+            "Followers late",
+            {"{{topic}} on {{follower}}": worst("topic, follower", "flyq_follower_lag_seconds")},
+            SECONDS,
+            text="Since when they lack something",
+            bad=10,
+        ),
+        Panel(
+            "Index not up to date",
+            {"{{topic}} {{index}}": worst("topic, index", "flyq_index_staleness_seconds")},
+            SECONDS,
+            bad=600,
+        ),
+        Panel(
+            "Index density",
+            {"{{topic}} {{index}}": "avg by (topic, index) (flyq_index_density{@})"},
+            text="Entries for each MiB of log",
+        ),
+        Panel(
+            "Not compacted",
+            {"{{topic}}": worst("topic", "flyq_compaction_dirty_ratio")},
+            SHARE,
+            text="Of compacted topics",
+        ),
+    ),
+)
+
+BROKERS = Dashboard(
+    "brokers",
+    "FlyQ: brokers, metadata and disks",
+    {"instance": "flyq_build_info"},
+    (
+        table("Brokers", "flyq_build_info{@}", "And their versions"),
+        Panel("Running for", {"{{instance}}": "time() - process_start_time_seconds{@}"}, SECONDS),
+        Panel("Connections", {"{{instance}} {{kind}}": "flyq_connections{@}"}),
+        Panel(
+            "Processor",
+            {"{{instance}}": "rate(process_cpu_seconds_total{@}[$__rate_interval])"},
+            SHARE,
+            text="Of one core",
+        ),
+        Panel(
+            "Memory",
+            {
+                "{{instance}}": "process_resident_memory_bytes{@}",
+                "{{instance}} requests": "flyq_request_memory_bytes{@}",
+            },
+            BYTES,
+        ),
+        Panel(
+            "Event loop late",
+            {"{{instance}}": p99("flyq_event_loop_lag_seconds", "instance")},
+            SECONDS,
+            text="One timer of a hundred is later",
+            bad=0.05,
+        ),
+        Panel(
+            "Time by stage of producing",
+            {"{{stage}}": p99("flyq_request_duration_seconds", "stage", ',api="produce"')},
+            SECONDS,
+            text="One request of a hundred takes longer",
+        ),
+        Panel(
+            "Garbage collection",
+            {"{{instance}}": rate("flyq_gc_pause_seconds_sum", "instance")},
+            SHARE,
+            text="Share of the time",
+            bad=0.01,
+        ),
+        Panel(
+            "Open files",
+            {"{{instance}}": "process_open_fds{@} / process_max_fds{@}"},
+            SHARE,
+            text="Of those that may be open",
+            bad=0.8,
+        ),
+        Panel("Disk free", {"{{instance}}": "flyq_disk_free_bytes{@} / flyq_disk_total_bytes{@}"}, SHARE),
+        Panel(
+            "Flushes of logs",
+            {"{{instance}}": p99("flyq_log_fsync_duration_seconds", "instance")},
+            SECONDS,
+            text="One of a hundred takes longer",
+            bad=0.25,
+        ),
+        Panel(
+            "Flushes of the metadata",
+            {"{{instance}}": p99("flyq_raft_journal_fsync_duration_seconds", "instance")},
+            SECONDS,
+            text="One of a hundred takes longer",
+            bad=0.1,
+        ),
+        Panel("Leads the metadata", {"{{instance}}": "flyq_raft_is_leader{@}"}),
+        Panel(
+            "Metadata entries behind",
+            {
+                "{{peer}}": worst("peer", "flyq_raft_follower_lag_entries"),
+                "{{instance}} to apply": "flyq_raft_commit_index{@} - flyq_raft_applied_index{@}",
+            },
+        ),
+        Panel(
+            "Metadata commands",
+            {
+                "proposed": rate("flyq_raft_proposals_total", "cluster"),
+                "{{instance}} waiting": "flyq_raft_proposals_pending{@}",
+            },
+        ),
+    ),
+)
+
+GROUPS = Dashboard(
+    "groups",
+    "FlyQ: consumer groups",
+    {"group": "flyq_consumer_group_members"},
+    (
+        Panel(
+            "Late",
+            {"{{group}}": worst("group", "flyq_consumer_group_lag_seconds")},
+            SECONDS,
+            text="Age of the next record to read",
+            bad=300,
+        ),
+        Panel(
+            "Behind",
+            {"{{group}}": "sum by (group) (max by (group, topic, partition) (flyq_consumer_group_lag{@}))"},
+            text="Records that are not committed",
+        ),
+        Panel(
+            "Committed",
+            {
+                "{{group}}": (
+                    "sum by (group) (max by (group, topic, partition) ("
+                    "rate(flyq_consumer_group_committed_offset{@}[$__rate_interval])))"
+                )
+            },
+            RATE,
+            text="From flyq exporter",
+        ),
+        Panel("Members", {"{{group}}": worst("group", "flyq_consumer_group_members")}),
+        Panel(
+            "Partitions shared out anew",
+            {"{{group}}": "sum by (group) (increase(flyq_consumer_group_rebalances_total{@}[$__rate_interval]))"},
+        ),
+        table("State", worst("group, state", "flyq_consumer_group_state"), ""),
+        table(
+            "Partitions",
+            "topk(100, max by (group, topic, partition) (flyq_consumer_group_lag{@}))",
+            "The hundred with the largest lag",
+        ),
+    ),
+)
+
+DASHBOARDS = (CLUSTER, TOPICS, BROKERS, GROUPS)

@@ -1,0 +1,163 @@
+"""Writes the parts of the documents that follow from the program: `python tools/write_docs.py`.
+
+Each part stands between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test holds the files against it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+if __name__ == "__main__":
+    sys.path.insert(0, str(ROOT))
+
+import click  # noqa: E402
+import msgspec  # noqa: E402
+
+from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
+from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
+from flyq.cli.exporter import names  # noqa: E402
+from flyq.cli.root import root  # noqa: E402
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
+from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
+
+WIDTH = 100
+
+
+def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)) -> Iterator[tuple[str, str]]:
+    """(name, help without the exit codes) of each command."""
+    ctx: click.Context | None = None
+    for name in parents:
+        ctx = click.Context(command if name == parents[-1] else click.Group(name), info_name=name, parent=ctx)
+    assert ctx is not None
+    ctx.terminal_width = ctx.max_content_width = WIDTH
+    ctx.help_option_names = ["-h", "--help"]
+    text = command.get_help(ctx).partition("\n  Exit codes:")[0].rstrip()
+    yield " ".join(parents), "\n".join(line.rstrip() for line in text.splitlines())
+    if isinstance(command, click.Group):
+        for name in command.list_commands(ctx):
+            child = command.get_command(ctx, name)
+            assert child is not None
+            yield from commands(child, (*parents, name))
+
+
+def command_help() -> str:
+    """The help of every command."""
+    return "\n".join(f"### {name}\n\n```text\n{text}\n```\n" for name, text in commands())
+
+
+def exit_codes() -> str:
+    """Code and meaning."""
+    return "\n".join(["| code | meaning |", "|---|---|", *(f"| {c} | {m} |" for c, m in MEANINGS.items())]) + "\n"
+
+
+def settings() -> str:
+    """Every key of flyq.toml."""
+    defaults = {"client": ClientSection()}
+    defaults |= {name: getattr(BrokerConfig(), name) for name in BrokerConfig.__struct_fields__}
+    rows = []
+    for key, known in KEYS.items():
+        section, _, field = key.partition(".")
+        if section == "log":
+            continue
+        value = msgspec.json.encode(getattr(defaults[section], field)).decode()
+        rows.append(f"| `{key}` | `{value}` | {known.meaning} |")
+    rows.append("| `log.*` | | the default of every topic configuration below, `.` written `_`: `log.segment_bytes` |")
+    return "\n".join(["| key | default | meaning |", "|---|---|---|", *rows]) + "\n"
+
+
+def topic_configuration() -> str:
+    """Every topic configuration."""
+    rows = [
+        f"| `{key}` | `{getattr(TopicConfig(), field_name(key))}` | {known.meaning} |"
+        for key, known in TOPIC_CONFIG_KEYS.items()
+    ]
+    return "\n".join(["| key | default | meaning |", "|---|---|---|", *rows]).replace("| `` |", "| |") + "\n"
+
+
+def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
+    """Every metric, by subject."""
+    parts = []
+    for title, listed in sections.items():
+        rows = [
+            f"| `{m.name}` | {m.kind} | {', '.join(m.labels)} | {m.unit} | {m.meaning} | {m.watch} |" for m in listed
+        ]
+        head = ["| metric | type | labels | unit | meaning | look out for |", "|---|---|---|---|---|---|"]
+        parts.append("\n".join([f"### {title}\n", *head, *rows]) + "\n")
+    return "\n".join(parts).replace("|  |", "| |").replace("|  |", "| |")
+
+
+def documents() -> str:
+    """Every document with its first sentence."""
+    rows = []
+    for path in sorted((ROOT / "docs").rglob("*.md")):
+        title, _, rest = path.read_text().partition("\n")
+        prose = re.sub(r"^```.*?^```$", "", rest, flags=re.MULTILINE | re.DOTALL)
+        paragraph = next((p for p in prose.split("\n\n") if re.match(r"\s*[A-Z`]", p)), "")
+        sentence = re.split(r"(?<=[.!?:])\s", " ".join(paragraph.split()), maxsplit=1)[0].rstrip(".:")
+        name = path.relative_to(ROOT)
+        rows.append(f"| [{name}]({name}) | **{title.lstrip('# ')}**: {sentence} |")
+    rows.append("| [ARCHITECTURE.md](ARCHITECTURE.md) | **Architecture**: layers and request paths |")
+    rows.append("| [CHANGELOG.md](CHANGELOG.md) | **Changelog**: what is new |")
+    return "\n".join(["| | |", "|---|---|", *rows]) + "\n"
+
+
+def runbook() -> str:
+    """Every entry of the runbook for the dashboard: paragraphs, and lists of points."""
+    found: dict[str, list[str | list[str]]] = {}
+    for section in re.split(r"^### ", (ROOT / "docs" / "runbook.md").read_text(), flags=re.MULTILINE)[1:]:
+        code, _, text = section.partition("\n")
+        entry: list[str | list[str]] = []
+        for line in re.split(r"\n(?=\n|- )", re.split(r"^## ", text, flags=re.MULTILINE)[0]):
+            words = " ".join(line.split())
+            if words.startswith("- "):
+                if not entry or isinstance(entry[-1], str):
+                    entry.append([])
+                points = entry[-1]
+                assert isinstance(points, list)
+                points.append(words[2:])
+            elif words:
+                entry.append(words)
+        found[code.strip()] = entry
+    return json.dumps(found, indent=1) + "\n"
+
+
+FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook}
+"""Written whole."""
+
+PARTS: dict[str, tuple[str, Callable[[], str]]] = {
+    "documents": ("README.md", documents),
+    "exit codes": ("docs/reference/cli.md", exit_codes),
+    "commands": ("docs/reference/cli.md", command_help),
+    "settings": ("docs/reference/configuration.md", settings),
+    "topic configuration": ("docs/reference/configuration.md", topic_configuration),
+    "metrics": ("docs/reference/metrics.md", metrics),
+    "exporter metrics": ("docs/operations/monitoring.md", lambda: metrics(names.SECTIONS)),
+}
+
+
+def replaced(text: str, name: str, content: str) -> str:
+    """`text` with the part `name` replaced. Raises `ValueError` when there is none."""
+    begin, end = f"<!-- begin: {name} -->\n", f"<!-- end: {name} -->\n"
+    before, found, rest = text.partition(begin)
+    _, closed, after = rest.partition(end)
+    if not found or not closed:
+        raise ValueError(f"there is no part {name!r}")
+    return f"{before}{begin}\n{content.strip()}\n\n{end}{after}"
+
+
+def main() -> None:
+    """Write all parts."""
+    for name, (file, make) in PARTS.items():
+        path = ROOT / file
+        path.write_text(replaced(path.read_text(), name, make()))
+    for file, make in FILES.items():
+        (ROOT / file).write_text(make())
+
+
+if __name__ == "__main__":
+    main()
