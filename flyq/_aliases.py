@@ -10,7 +10,6 @@ from types import ModuleType
 from typing import Any
 
 ALIASES = {
-    "flyq.cli.demo": "flyq.cli.demo.__main__",
     "flyq.client.admin": "flyq.client.admin.admin",
     "flyq.client.batch": "flyq.client.producer.batch",
     "flyq.client.cluster_admin": "flyq.client.admin.cluster",

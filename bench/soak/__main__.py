@@ -2,8 +2,8 @@
 
 Three brokers with default settings and peer TLS. A producer with acks=all writes 1 KiB records as fast as it can for
 some seconds, then half as fast; one consumer and a group of three each read everything. What brokers use, how far
-replicas and readers are behind, and how long single records take is looked at every few seconds. docs/benchmarks/soak.md says how
-that is judged.
+replicas and readers are behind, and how long single records take is looked at every few seconds.
+docs/benchmarks/soak.md says how that is judged.
 """
 
 from __future__ import annotations

@@ -126,7 +126,8 @@ class Client:
         delivery_timeout_ms: int = 120_000,
         partitioner: str = "",
     ) -> Producer:
-        """A producer; docs/guides/client.md explains the settings. Raises `UsageError` for values that make no sense."""
+        """A producer; docs/guides/client.md explains the settings. Raises `UsageError` for values that make no
+        sense."""
         settings = ProducerSettings(
             acks=acks,
             enable_idempotence=enable_idempotence,
@@ -168,8 +169,8 @@ class Client:
     ) -> Consumer:
         """A consumer of all partitions of `topics`, of the `partitions` given, or of none until `assign`. With a
         `group_id` the partitions of `topics` are shared with the group's other members, and what was done is committed;
-        with `partitions` it is only committed. `listener`: a `RebalanceListener`. docs/guides/client.md explains the settings.
-        Raises `UsageError` for values that make no sense."""
+        with `partitions` it is only committed. `listener`: a `RebalanceListener`. docs/guides/client.md explains the
+        settings. Raises `UsageError` for values that make no sense."""
         if any(not isinstance(topic, str) for topic in topics):
             raise UsageError("topics are names; partitions are given as partitions=[TopicPartition(...)]")
         settings = ConsumerSettings(

@@ -128,7 +128,8 @@ class Client:
         delivery_timeout_ms: int = 120_000,
         partitioner: str = "",
     ) -> Producer:
-        """A producer; docs/guides/client.md explains the settings. Raises `UsageError` for values that make no sense."""
+        """A producer; docs/guides/client.md explains the settings. Raises `UsageError` for values that make no
+        sense."""
         make = partial(
             api.Client.producer,
             acks=acks,
@@ -183,8 +184,8 @@ class Client:
     ) -> Consumer:
         """A consumer of all partitions of `topics`, of the `partitions` given, or of none until `assign`. With a
         `group_id` the partitions of `topics` are shared with the group's other members, and what was done is committed;
-        with `partitions` it is only committed. `listener`: a `RebalanceListener`. docs/guides/client.md explains the settings.
-        Raises `UsageError` for values that make no sense."""
+        with `partitions` it is only committed. `listener`: a `RebalanceListener`. docs/guides/client.md explains the
+        settings. Raises `UsageError` for values that make no sense."""
         background = self._connected()
         inner = background.do(
             self._inner.consumer,

@@ -53,7 +53,7 @@ def test_nothing_is_counted_twice() -> None:
     """What brokers and the exporter both tell is taken from the brokers."""
     [pattern] = re.findall(r"regex: (.+)", (PROMETHEUS / "prometheus.yml").read_text())
     own = {metric.name for metrics in exporter_names.SECTIONS.values() for metric in metrics}
-    source = (ROOT / "flyq" / "cli" / "exporter_metrics.py").read_text()
+    source = (ROOT / "flyq" / "cli" / "exporter" / "metrics.py").read_text()
     both = {name for name in METRICS if f'"{name}"' in source}
     assert len(both) > 10
     assert {name for name in both | own if re.fullmatch(pattern, name)} == both

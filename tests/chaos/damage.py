@@ -95,7 +95,8 @@ async def _harmed(field: Field, step: Step, find: Callable[[], list[Path]]) -> N
 
 
 async def _starts(field: Field, node: Node) -> None:
-    """Ready, or it refuses with the reason, and an operator does what it says (docs/internals/raft.md, docs/reference/file-formats.md)."""
+    """Ready, or it refuses with the reason, and an operator does what it says (docs/internals/raft.md,
+    docs/reference/file-formats.md)."""
     waiting = asyncio.ensure_future(node.gone(_START_SECONDS))
     node.wanted = False
     try:

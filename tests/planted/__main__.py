@@ -3,8 +3,8 @@
     python -m tests.planted --minutes 10 [--first SEED] [--only WORDS] [--write]
 
 The first seed is taken from the clock, so nobody has run the seeds before. Prints for each breakage what found it, the
-seed and the seconds; `--write` puts that into `docs/internals/fault-testing.md`. Exit code 1 if one was not found, or if the seed fails
-without the breakage too.
+seed and the seconds; `--write` puts that into `docs/internals/fault-testing.md`. Exit code 1 if one was not found, or
+if the seed fails without the breakage too.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""FlyQ's image, made as docs/operations/deploy.md says where package registries cannot be reached: from a folder of wheels, on a
-base image that is unpacked from Debian's packages."""
+"""FlyQ's image, made as docs/operations/deploy.md says where package registries cannot be reached: from a folder of
+wheels, on a base image that is unpacked from Debian's packages."""
 
 from __future__ import annotations
 

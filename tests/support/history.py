@@ -134,7 +134,8 @@ class History:
 
     def settle(self, number: int, outcome: RecordMetadata | BaseException | None) -> None:
         """How the client says that the send ended. An error is a refusal only when the client vouches for that
-        (docs/guides/producers.md); whatever is not its own error, and an acknowledgement without an offset, says nothing."""
+        (docs/guides/producers.md); whatever is not its own error, and an acknowledgement without an offset, says
+        nothing."""
         if isinstance(outcome, RecordMetadata):
             if outcome.offset >= 0:
                 self.ok(number, outcome.partition, outcome.offset)

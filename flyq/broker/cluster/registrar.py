@@ -1,6 +1,7 @@
 """B1: a broker's life counts once its Register is applied here; until then it is proposed, and proposed again.
 
-`flyq.replica.liveness.registration.Registration` says what to do next; here is what waits for consensus and for the disk.
+`flyq.replica.liveness.registration.Registration` says what to do next; here is what waits for consensus and for the
+disk.
 """
 
 from __future__ import annotations

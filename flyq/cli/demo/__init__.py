@@ -1,5 +1,1 @@
 """The `make demo` job."""
-
-from flyq._aliases import forward_classes
-
-__getattr__ = forward_classes(__name__)

@@ -7,7 +7,6 @@ the same place. The first writer wins, and the first commit replaces them.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -18,6 +17,7 @@ from flyq.client.consumer.partition_state import POLICY, Reset
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.offsets import as_offset, fetch_committed, send_commit
+from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, OffsetConflict
 from flyq.model.ids import START_MEMBER, TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
@@ -43,7 +43,7 @@ async def store_log_ends(
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}
         unknown = {keys[tp] for tp in missing} - offsets.keys()
         await store(cluster, group, offsets, timeout)
-    return dict.fromkeys(unknown, Reset(int(time.time() * 1000)))
+    return dict.fromkeys(unknown, Reset(SystemClock().wall_ms()))
 
 
 async def store(cluster: Cluster, group: bytes, offsets: Mapping[PartitionKey, int], timeout: float) -> bool:

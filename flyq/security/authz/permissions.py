@@ -1,4 +1,5 @@
-"""The one table of what each API needs: which operation on which resources. Who enforces it is `flyq.broker.native.request_authorizer`.
+"""The one table of what each API needs: which operation on which resources. Who enforces it is
+`flyq.broker.native.request_authorizer`.
 
 Some requests are refused whole when one thing that they name is not allowed. Where an answer has a result for each
 item, each is judged by itself, so that a request about two topics may succeed for one. Listings show what may be

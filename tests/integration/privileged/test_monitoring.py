@@ -162,8 +162,8 @@ async def secured(
     prometheus: Programs, tmp_path_factory: pytest.TempPathFactory
 ) -> AsyncIterator[tuple[Prometheus, str]]:
     """One that is to scrape a broker with access control, by the lines of the shipped configuration that are comments,
-    as docs/operations/monitoring.md says, and the broker's address. Any Prometheus looks for its targets 5 s after its start: this
-    one does while another test waits for its own."""
+    as docs/operations/monitoring.md says, and the broker's address. Any Prometheus looks for its targets 5 s after its
+    start: this one does while another test waits for its own."""
     folder = tmp_path_factory.mktemp("secured")
     secure = Secure(folder)
     await secure.start()
