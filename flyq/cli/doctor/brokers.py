@@ -185,8 +185,7 @@ def _files(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int
 
 def _certificates(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, now_ms: int) -> Iterator[Finding]:
     for problem in dict.fromkeys(certificate.problem for certificate in about.certificates if certificate.problem):
-        advice = "replace the files before restarting the broker, and verify them with flyq config check "
-        "(docs/operations/deploy.md)"
+        advice = "replace the files and run flyq config check before restarting (docs/operations/deploy.md)"
         yield Finding(ERROR, codes.CERTIFICATE, what, problem, advice)
     for certificate in about.certificates:
         left = certificate.expires_ms - now_ms
