@@ -19,7 +19,7 @@ from flyq.gateway.login import LoginPage, wants_page
 from flyq.gateway.origin import allowed_names, refusal
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.quotas import metered
-from flyq.gateway.responses import error_answer, json_answer
+from flyq.gateway.responses import error_response, json_response
 from flyq.gateway.rest.live import Live
 from flyq.gateway.rest.topics import Rest
 from flyq.gateway.slow_readers import affordable
@@ -35,8 +35,7 @@ from flyq.model.errors import (
     UnknownApi,
 )
 from flyq.model.limits import KIB
-from flyq.net.closing import close_port
-from flyq.net.listen import listen_addresses
+from flyq.net.listen import close_port, listen_addresses
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.tls_acceptor import TlsAcceptor, Welcome, open_door
 from flyq.security.authn.logins import Logins
@@ -184,21 +183,21 @@ class Gateway:
         if reason is not None:
             self.counts.turned_away += 1
             _log.warning("request of %s refused: %s", request.remote, reason)
-            return error_answer(NotAuthorized(reason), 403)
+            return error_response(NotAuthorized(reason), 403)
         try:
             if self._who is not None:
                 (self._who.known if request.path in (*PAGES, "/v1/live") else self._who.note)(request)
             return affordable(self._registry, await metered(self._registry, request, handler))
         except FlyqError as error:
-            return error_answer(error) if self._who is None else _refused(request, error)
+            return error_response(error) if self._who is None else _refused(request, error)
         except web.HTTPNotFound:
-            return error_answer(UnknownApi(f"there is nothing at {request.path[:200]}"), 404)
+            return error_response(UnknownApi(f"there is nothing at {request.path[:200]}"), 404)
         except web.HTTPMethodNotAllowed as error:
-            response = error_answer(InvalidRequest(f"{request.path[:200]} can only be read"), 405)
+            response = error_response(InvalidRequest(f"{request.path[:200]} can only be read"), 405)
             response.headers["Allow"] = ", ".join(sorted(error.allowed_methods))
             return response
         except web.HTTPException as error:
-            return error_answer(InvalidRequest(error.reason), error.status)
+            return error_response(InvalidRequest(error.reason), error.status)
 
     async def _livez(self, request: web.Request) -> web.Response:
         facts = self._told(request)
@@ -263,10 +262,10 @@ def _refused(request: web.Request, error: FlyqError) -> web.Response:
     """401 for a stranger: he may try again when he has said who he is; people get the page for it."""
     stranger = isinstance(error, NotAuthorized) and session_of(request) is None
     if not stranger and not isinstance(error, AuthenticationFailed):
-        return error_answer(error)
+        return error_response(error)
     if wants_page(request):
         return web.Response(status=303, headers={"Location": "/login", "Cache-Control": "no-store"})
-    answer = error_answer(error, 401)
+    answer = error_response(error, 401)
     answer.headers["WWW-Authenticate"] = "Bearer"
     return answer
 
@@ -280,7 +279,7 @@ def _judged(facts: health.HealthFacts, reasons: list[health.Reason], *, in_words
         "brokers": list(facts.brokers),
         "version": __version__,
     }
-    return json_answer(body, 503 if reasons else 200)
+    return json_response(body, 503 if reasons else 200)
 
 
 def _port_of(sockets: Sequence[socket.socket]) -> int:

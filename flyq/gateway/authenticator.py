@@ -9,7 +9,7 @@ from aiohttp import web
 from flyq.gateway.protocol import GatewayProtocol
 from flyq.gateway.upgrade import address_of
 from flyq.model.errors import AuthenticationFailed, NotAuthorized
-from flyq.model.session import Session
+from flyq.model.security import Session
 from flyq.security.authn.logins import Logins
 
 COOKIE = "flyq_login"

@@ -17,11 +17,11 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
-from flyq.gateway.responses import error_answer, error_body
-from flyq.gateway.slow_readers import UnreadAnswer
+from flyq.gateway.responses import error_body, error_response
+from flyq.gateway.slow_readers import UnreadResponse
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotUpgraded
 from flyq.model.limits import HELLO_TIMEOUT_MS, KIB, MAX_CONNECTIONS
-from flyq.model.session import Session
+from flyq.model.security import Session
 from flyq.net.paced_tls import PacedTls, paced
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.codec import encode_error
@@ -97,7 +97,7 @@ class GatewayProtocol(RequestHandler):
         self._counts = counts
         self._registry = registry
         self._paced: PacedTls | None = None
-        self._unread: UnreadAnswer | None = None
+        self._unread: UnreadResponse | None = None
         self._counted = False
         self._state = _State.START
         self._kept = bytearray()
@@ -129,7 +129,7 @@ class GatewayProtocol(RequestHandler):
         if not self._paused:
             super().pause_writing()
         if self._unread is None and self.transport is not None:
-            self._unread = UnreadAnswer(self._registry, self.transport, self._loop.time())
+            self._unread = UnreadResponse(self._registry, self.transport, self._loop.time())
 
     def resume_writing(self) -> None:
         if self._paced is not None:
@@ -243,10 +243,10 @@ class GatewayProtocol(RequestHandler):
         if status < 500:
             self._counts.bad_requests += 1
             said = (message or "it cannot be parsed").strip().splitlines()
-            answer = error_answer(InvalidRequest(f"this is not an HTTP request: {said[0][:200]}"), status)
+            answer = error_response(InvalidRequest(f"this is not an HTTP request: {said[0][:200]}"), status)
         else:
             _log.error("an HTTP request failed", exc_info=exc)
-            answer = error_answer(FlyqError("the broker's log has the details"), status)
+            answer = error_response(FlyqError("the broker's log has the details"), status)
         answer.force_close()
         return answer
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from flyq.gateway.responses import error_answer
+from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import peer_of
 from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
@@ -28,7 +28,7 @@ async def metered(
     payer = meter.payer(peer_of(request))
     if (wait := payer.wait(clock())) > 0:
         seconds = math.ceil(wait)
-        answer = error_answer(BrokerBusy(f"more was asked than the quota allows; ask again in {seconds} s"), 429)
+        answer = error_response(BrokerBusy(f"more was asked than the quota allows; ask again in {seconds} s"), 429)
         answer.headers["Retry-After"] = str(seconds)
         return answer
     payer.received(len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock())

@@ -35,7 +35,7 @@ _STATUS: dict[type[FlyqError], int] = {
 }
 
 
-def json_answer(body: Any, status: int = 200) -> web.Response:
+def json_response(body: Any, status: int = 200) -> web.Response:
     """`body` (plain values or message structs) as JSON."""
     return web.Response(body=_encode(body) + b"\n", status=status, content_type="application/json", headers=_HEADERS)
 
@@ -53,11 +53,11 @@ def error_body(error: FlyqError) -> dict[str, Any]:
     }
 
 
-def error_answer(error: FlyqError, status: int | None = None) -> web.Response:
+def error_response(error: FlyqError, status: int | None = None) -> web.Response:
     """An error; its status says to plain HTTP tools what kind it is."""
     if status is None:
         status = _STATUS.get(type(error), 503 if error.retriable else 500)
-    return json_answer(error_body(error), status)
+    return json_response(error_body(error), status)
 
 
 def whole(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:

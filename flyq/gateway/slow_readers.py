@@ -18,7 +18,7 @@ _SMALL = 64 * KIB
 """The least that a broker always has for one answer."""
 
 
-class UnreadAnswer:
+class UnreadResponse:
     """From when its connection takes no more until it takes all again, or is over: then call `over`."""
 
     def __init__(self, registry: ConnectionRegistry, transport: asyncio.Transport, now: float) -> None:

@@ -15,9 +15,9 @@ from aiohttp.abc import AbstractStreamWriter
 
 from flyq.gateway.origin import split_host
 from flyq.gateway.protocol import GatewayProtocol
-from flyq.gateway.responses import error_answer
+from flyq.gateway.responses import error_response
 from flyq.model.errors import NotUpgraded
-from flyq.model.session import Session
+from flyq.model.security import Session
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.server import ServerConnection
 from flyq.protocol.request import Peer
@@ -75,7 +75,7 @@ class Upgrade:
 
 
 def _declined(reason: str) -> web.Response:
-    response = error_answer(NotUpgraded(reason))
+    response = error_response(NotUpgraded(reason))
     response.headers["Upgrade"] = UPGRADE_PROTOCOL
     return response
 

@@ -7,21 +7,78 @@ Three families group what a caller usually treats alike: `ProtocolError` (the pe
 
 from __future__ import annotations
 
-from flyq.model.error_base import OK_CODE as OK_CODE
-from flyq.model.error_base import ClientError as ClientError
-from flyq.model.error_base import DeserializeError as DeserializeError
-from flyq.model.error_base import EngineError as EngineError
-from flyq.model.error_base import FlyqError as FlyqError
-from flyq.model.error_base import MetadataError as MetadataError
-from flyq.model.error_base import ProtocolError as ProtocolError
-from flyq.model.error_base import error_from_code as error_from_code
-from flyq.model.error_base import error_table as error_table
-from flyq.model.security_errors import AuthenticationFailed as AuthenticationFailed
-from flyq.model.security_errors import NotAuthorized as NotAuthorized
-from flyq.model.security_errors import QuotaExceeded as QuotaExceeded
-from flyq.model.security_errors import UnknownToken as UnknownToken
-from flyq.model.security_errors import UnknownUser as UnknownUser
-from flyq.model.security_errors import UserExists as UserExists
+from typing import Any, ClassVar
+
+OK_CODE = 0
+"""The code of success on the wire; no class has it."""
+
+_BY_CODE: dict[int, type[FlyqError]] = {}
+
+
+class FlyqError(Exception):
+    """Base of every error that FlyQ raises on purpose.
+
+    `code` is the stable number, `retriable` says that the same request may succeed later, `sentence` is what
+    the error means. `details` holds small facts (CBOR-encodable) that travel with the error on the wire.
+    """
+
+    code: ClassVar[int] = 1
+    retriable: ClassVar[bool] = False
+    sentence: ClassVar[str] = "The broker met an error that it has no better name for; its log says more."
+
+    def __init__(self, message: str = "", details: dict[str, Any] | None = None) -> None:
+        super().__init__(message or self.sentence)
+        self.message = message or self.sentence
+        self.details: dict[str, Any] = details or {}
+
+    def __init_subclass__(cls, *, code: int | None = None, retriable: bool | None = None) -> None:
+        super().__init_subclass__()
+        if retriable is not None:
+            cls.retriable = retriable
+        if code is None:
+            return  # a family, never raised itself
+        if code in _BY_CODE:
+            raise TypeError(f"error code {code} belongs to {_BY_CODE[code].__name__} and to {cls.__name__}")
+        cls.code = code
+        cls.sentence = " ".join((cls.__doc__ or cls.__name__).split("\n\n")[0].split())
+        _BY_CODE[code] = cls
+
+
+def error_from_code(code: int, message: str, details: dict[str, Any] | None = None) -> FlyqError:
+    """The exception for a code that came over the wire; an unknown code gives a plain `FlyqError`."""
+    cls = _BY_CODE.get(code)
+    if cls is None:
+        return FlyqError(message or f"error {code}, which this version does not know", details)
+    return cls(message, details)
+
+
+def error_table() -> dict[int, type[FlyqError]]:
+    """A copy of the table, number to class (for documents and tests)."""
+    return dict(_BY_CODE)
+
+
+# -- families ---------------------------------------------------------------------------------------------
+
+
+class ProtocolError(FlyqError):
+    """The peer broke the protocol."""
+
+
+class DeserializeError(FlyqError):
+    """Bytes are not what they claim to be."""
+
+
+class EngineError(FlyqError):
+    """The log cannot do what was asked."""
+
+
+class MetadataError(FlyqError):
+    """The cluster's metadata does not allow what was asked."""
+
+
+class ClientError(FlyqError):
+    """The client could not finish what it was asked."""
+
 
 # -- protocol: 10-29 --------------------------------------------------------------------------------------
 
@@ -46,6 +103,10 @@ class InvalidRequest(ProtocolError, code=14):
     """The request's fields do not fit the API; the message names the field."""
 
 
+class NotAuthorized(ProtocolError, code=15):
+    """The principal of this connection may not do this."""
+
+
 class RequestTimedOut(ProtocolError, code=16, retriable=True):
     """The broker could not finish in the time that the request allowed; a write may still have happened."""
 
@@ -60,6 +121,14 @@ class BrokerShuttingDown(ProtocolError, code=18, retriable=True):
 
 class NotUpgraded(ProtocolError, code=19):
     """The server did not switch to the FlyQ protocol; the address is probably not a FlyQ broker's client port."""
+
+
+class AuthenticationFailed(ProtocolError, code=20):
+    """The name or the secret is wrong, or the credential is not valid any more; the answer never says which."""
+
+
+class QuotaExceeded(ProtocolError, code=21):
+    """The user, or the address, has as much of something as it may have; the message says of what."""
 
 
 # -- records: 30-49 ---------------------------------------------------------------------------------------
@@ -346,3 +415,18 @@ class CommitFailed(ClientError, code=129):
 
 class HandlerFailed(ClientError, code=130):
     """The handler of `consumer.run` failed for a record as often as its `retry` allows; the record is not committed."""
+
+
+# -- users and tokens: from 150 -------------------------------------------------------------------------
+
+
+class UserExists(MetadataError, code=150):
+    """A user of this name exists already."""
+
+
+class UnknownUser(MetadataError, code=151):
+    """There is no user of this name."""
+
+
+class UnknownToken(MetadataError, code=152):
+    """There is no token of this id: it was deleted, or expired long ago."""

@@ -217,3 +217,24 @@ def resource_name(data: bytes) -> str:
     """The name by which rules know a group, whose id is bytes of any kind: printable ASCII as it is, every other byte,
     the backslash and `*` as `\\xNN`."""
     return "".join(chr(b) if 32 < b < 127 and b not in b"\\*" else f"\\x{b:02x}" for b in data)
+
+
+class Credential(StrEnum):
+    """What somebody has shown."""
+
+    PASSWORD = "password"
+    TOKEN = "token"
+    CERTIFICATE = "certificate"
+
+
+class Session(msgspec.Struct, frozen=True):
+    """`name`: of the user, or the token's id. `proof`: what the cluster held of the credential at that time; when that
+    is another one, or gone, the session is over. `scopes`: of the token. `ends_ms`: wall clock, 0 = when the credential
+    does."""
+
+    principal: str
+    credential: Credential
+    name: str
+    proof: int | bytes = 0
+    scopes: tuple[Operation, ...] = ()
+    ends_ms: int = 0

@@ -43,3 +43,17 @@ def _has_ipv6(address: tuple[object, ...]) -> bool:
         _log.info("not listening on %s: %s", address[0], error.strerror)
         return False
     return True
+
+
+async def close_port(server: asyncio.Server) -> None:
+    """Take no more connections; whoever was accepted has its protocol connected when this returns. Idempotent.
+
+    asyncio makes the transport of an accepted connection one pass of its loop later. It fails when the server has
+    closed meanwhile, and nobody closes the socket then.
+    """
+    loop = asyncio.get_running_loop()
+    for listening in server.sockets:
+        loop.remove_reader(listening.fileno())
+    await asyncio.sleep(0)  # transports are made
+    server.close()
+    await asyncio.sleep(0)  # protocols are connected

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, FlyqError, NotAuthorized
-from flyq.model.session import Session
+from flyq.model.security import Session
 from flyq.net.throttle import Meter, Payer
 from flyq.protocol.apis import Api
 from flyq.protocol.assembler import FrameAssembler

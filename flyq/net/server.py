@@ -17,10 +17,10 @@ from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
 from flyq.model import limits
 from flyq.model.errors import BrokerShuttingDown, FlyqError, MalformedFrame, QuotaExceeded
+from flyq.model.limits import KIB
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
-from flyq.net.outbox import Outbox
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.throttle import ConnectionThrottle
 from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, Api, find_api
@@ -37,6 +37,37 @@ _TURN_SECONDS = 0.005
 """A connection that has piled up requests is served that long, then the others have their turn."""
 
 _Answer: TypeAlias = "Reply | Exception | None"
+
+_MOST = 64 * KIB
+"""They are sent at once from that size on."""
+
+
+class Outbox:
+    """`write` gets their bytes."""
+
+    __slots__ = ("_frames", "_loop", "_size", "_write")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, write: Callable[[bytes], None]) -> None:
+        self._loop = loop
+        self._write = write
+        self._frames: list[bytes] = []
+        self._size = 0
+
+    def add(self, frame: bytes, more: bool) -> None:
+        """Send it soon. `more`: others may follow, and then somebody calls `send`."""
+        self._frames.append(frame)
+        self._size += len(frame)
+        if self._size > _MOST:
+            self.send()
+        elif len(self._frames) == 1 and not more:
+            self._loop.call_soon(self.send)
+
+    def send(self) -> None:
+        """Send all that there are."""
+        if self._frames:
+            frames, self._frames = self._frames, []
+            self._size = 0
+            self._write(b"".join(frames))
 
 
 class ServerConnection(FrameConnection):

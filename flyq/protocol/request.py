@@ -10,8 +10,7 @@ import msgspec
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
-from flyq.model.security import ANONYMOUS, Operation
-from flyq.model.session import Session
+from flyq.model.security import ANONYMOUS, Operation, Session
 from flyq.protocol.apis import Api
 from flyq.protocol.messages.core import Message
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
-from flyq.net.closing import close_port
+from flyq.net.listen import close_port
 
 _CHUNK = 1 << 16
 

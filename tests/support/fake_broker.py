@@ -15,7 +15,7 @@ from flyq.client.events import StateEvent
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, NotLeader, OffsetOutOfRange, TopicExists, UnknownTopic, UnknownTopicId
 from flyq.model.limits import MIB
-from flyq.net.closing import close_port
+from flyq.net.listen import close_port
 from flyq.protocol import apis
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_fields

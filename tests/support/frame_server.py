@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import cast
 
-from flyq.net.closing import close_port
+from flyq.net.listen import close_port
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.server import ServerConnection
 from flyq.protocol.request import Peer

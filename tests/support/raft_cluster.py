@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from flyq.net.closing import close_port
+from flyq.net.listen import close_port
 from tests.support.raft_pki import TestAuthority
 from tests.support.warm_process import WarmProcess
 

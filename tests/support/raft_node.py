@@ -31,9 +31,9 @@ from msgspec.structs import replace
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError
-from flyq.net.closing import close_port
-from flyq.net.peer.settings import RAFT
+from flyq.net.listen import close_port
 from flyq.net.peer.tls import Address, TlsTransport
+from flyq.net.peer.transport import RAFT
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.raft.store.member_store import MemberStore

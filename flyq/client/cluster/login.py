@@ -16,7 +16,7 @@ from flyq.net.client import ClientConnection
 from flyq.protocol.apis import AUTHENTICATE
 from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.security.authn.scram import ScramClient
-from flyq.security.tls.channel_binding import endpoint_binding
+from flyq.security.tls.port_tls import endpoint_binding
 
 _AGAIN = 0.8
 """Of the time that the broker allows: then the client logs in again."""

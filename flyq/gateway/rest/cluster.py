@@ -12,7 +12,7 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
-from flyq.gateway.responses import error_body, json_answer, whole
+from flyq.gateway.responses import error_body, json_response, whole
 from flyq.model import reasons as codes
 from flyq.model.errors import FlyqError
 from flyq.model.reasons import runbook
@@ -50,7 +50,7 @@ class RestCluster:
 
     async def cluster(self, request: web.Request) -> web.Response:
         """Who leads, which brokers live and what they hold, and how many partitions are unhealthy."""
-        return json_answer(whole(await self._cluster(request)))
+        return json_response(whole(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
         """Everything that is not as it should be, as `flyq admin cluster health` tells it."""
@@ -75,7 +75,7 @@ class RestCluster:
             for what, code, reason in found[:MOST_REASONS]
         ]
         counts = Counter(code for _, code, _ in found)
-        return json_answer({"healthy": not found, "reasons": reasons, "counts": dict(counts)})
+        return json_response({"healthy": not found, "reasons": reasons, "counts": dict(counts)})
 
     async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
         """Those that `leader` leads, if it answers; None = all, as far as this broker's metadata tells."""
@@ -105,7 +105,7 @@ class RestCluster:
             {**whole(broker), "about": _or_error(told[broker.broker_id]), "raft": _or_error(nodes[broker.broker_id])}
             for broker in cluster.brokers
         ]
-        return json_answer({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
+        return json_response({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
 
     async def _history(self, request: web.Request, **wanted: bool) -> dict[int, h.DescribeHistoryResponse]:
         since = 0
@@ -122,7 +122,7 @@ class RestCluster:
             {"broker_id": broker, "samples": [whole(one) for one in answer.samples]} for broker, answer in told.items()
         ]
         sample_ms = max((answer.sample_ms for answer in told.values()), default=0)
-        return json_answer({"sample_ms": sample_ms, "brokers": brokers})
+        return json_response({"sample_ms": sample_ms, "brokers": brokers})
 
     async def activity(self, request: web.Request) -> web.Response:
         """What happened lately, the newest first; what every broker knows is told once. `?last=` seconds,
@@ -135,7 +135,7 @@ class RestCluster:
                 key = (event.index, event.text) if event.index else (broker, at, "")
                 rows.setdefault(key, {**whole(event), "broker_id": None if event.index else broker})
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
-        return json_answer({"events": events[:limit]})
+        return json_response({"events": events[:limit]})
 
 
 def _of_brokers(

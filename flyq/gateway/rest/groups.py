@@ -14,7 +14,7 @@ from aiohttp import web
 from flyq.broker.groups.lag import MOST_HOLES
 from flyq.broker.monitoring.history import together
 from flyq.gateway.dispatcher import RequestDispatcher
-from flyq.gateway.responses import json_answer
+from flyq.gateway.responses import json_response
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.limits import MAX_GROUP_ID
 from flyq.model.names import group_text
@@ -62,7 +62,7 @@ class RestGroups:
                 row["lag"] = one.lag if known else None
                 row["lag_seconds"] = max(0, one.lag_ms) / 1000 if known else None
                 row["trend"] = one.trend if known else []
-        return json_answer({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
+        return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
 
     async def group(self, request: web.Request) -> web.Response:
         """Members with what is assigned to them, committed offsets with their lag."""
@@ -77,7 +77,7 @@ class RestGroups:
         known = all(row["lag"] is not None for row in offsets)
         behind, trend_ms = await self._behind(request)
         one = behind.get(group_id, GroupTrend(group_id))
-        return json_answer(
+        return json_response(
             {
                 **_named(group_id),
                 "state": info.state,

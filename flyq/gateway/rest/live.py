@@ -19,11 +19,11 @@ from yarl import URL
 
 from flyq.gateway.dispatcher import number
 from flyq.gateway.quotas import metered
-from flyq.gateway.responses import error_answer
+from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import session_of
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest
 from flyq.model.limits import KIB, MIB
-from flyq.model.session import Session
+from flyq.model.security import Session
 from flyq.net.registry import ConnectionRegistry
 
 _log = logging.getLogger("flyq.gateway")
@@ -82,7 +82,7 @@ class Live:
         try:
             who = self._who(request)
         except FlyqError as error:
-            return cast(bytes, error_answer(error).body)
+            return cast(bytes, error_response(error).body)
         now = asyncio.get_running_loop().time()
         for key in [key for key, (until, _) in self._answers.items() if until <= now]:
             del self._answers[key]
@@ -216,9 +216,9 @@ async def _get(registry: ConnectionRegistry, request: web.Request, path: URL) ->
         if not isinstance(body, bytes) or len(body) > MAX_EVENT:
             raise InvalidRequest(f"the answer of {path.path[:200]} cannot be followed; ask for less of it")
     except FlyqError as error:
-        body = error_answer(error).body
+        body = error_response(error).body
     except Exception:
         _log.exception("%s cannot be followed", path)
-        body = error_answer(FlyqError("the broker's log has the details")).body
+        body = error_response(FlyqError("the broker's log has the details")).body
     assert isinstance(body, bytes)
     return body

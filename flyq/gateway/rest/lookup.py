@@ -8,7 +8,7 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of
-from flyq.gateway.responses import json_answer
+from flyq.gateway.responses import json_response
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, error_from_code
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
@@ -59,7 +59,7 @@ class RestLookup:
             if len(records) >= limit or loop.time() >= deadline:
                 break
         cursor = f"{numbers[at]}:{start}" if at < len(numbers) else ""
-        return json_answer({"records": records, "cursor": cursor})
+        return json_response({"records": records, "cursor": cursor})
 
     async def _topic(self, request: web.Request) -> Any:
         name = request.match_info["name"][:255]

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of
-from flyq.gateway.responses import json_answer
+from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, UsageError, error_from_code
@@ -70,7 +70,7 @@ class RestRecords:
         pages = await asyncio.gather(*(walk(request, place, wanted, until) for place in places))
         records, following = _merged(places, pages, limit, backwards)
         name = request.match_info["name"]
-        return json_answer(
+        return json_response(
             {
                 "topic": name,
                 "partitions": [

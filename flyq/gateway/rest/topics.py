@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, broker_of
-from flyq.gateway.responses import json_answer, whole
+from flyq.gateway.responses import json_response, whole
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.lookup import RestLookup
@@ -75,11 +75,11 @@ class Rest:
             }
             for topic in found.topics
         ]
-        return json_answer({"topics": topics, "next_page": found.next_page})
+        return json_response({"topics": topics, "next_page": found.next_page})
 
     async def topic(self, request: web.Request) -> web.Response:
         """One topic: configuration with origins, partitions with leaders."""
-        return json_answer(whole(await self._topic(request), without=("error", "message", "details")))
+        return json_response(whole(await self._topic(request), without=("error", "message", "details")))
 
     async def _topic(self, request: web.Request) -> m.TopicDescription:
         message = m.DescribeTopicsRequest(topics=[request.match_info["name"][:255]])
@@ -101,7 +101,7 @@ class Rest:
         )
         indexes = [whole(index) for index in found.indexes if index.error != NotLeader.code]
         following = [topic.name, refs[-1].partition] if len(here) > _INDEX_PAGE else None
-        return json_answer({"indexes": indexes, "next_page": _page(following)})
+        return json_response({"indexes": indexes, "next_page": _page(following)})
 
     async def topic_partitions(self, request: web.Request) -> web.Response:
         """Watermarks, segments, bytes and index state of one topic's partitions."""
@@ -132,7 +132,7 @@ class Rest:
             request, apis.DESCRIBE_COMPACTION, message, k.DescribeCompactionResponse, broker=broker_of(request)
         )
         partitions = [_with_error(whole(info)) for info in found.partitions]
-        return json_answer(
+        return json_response(
             {
                 "bytes_per_second": found.bytes_per_second,
                 "partitions": partitions,
@@ -144,7 +144,7 @@ class Rest:
         """Brokers with their addresses, and which one leads the metadata."""
         found = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
         brokers = [whole(broker) for broker in found.brokers]
-        return json_answer({"cluster_id": found.cluster_id, "controller": found.controller, "brokers": brokers})
+        return json_response({"cluster_id": found.cluster_id, "controller": found.controller, "brokers": brokers})
 
     async def _health(self, request: web.Request, topics: list[str] | None) -> web.Response:
         message = c.DescribePartitionsRequest(
@@ -157,7 +157,7 @@ class Rest:
         if _flag(request, "leaders"):
             await self._ask_leaders(request, message, found)
         partitions = [{**whole(state), "healthy": not state.problems} for state in found.partitions]
-        return json_answer({"index": found.index, "partitions": partitions, "next_page": _page(found.next_page)})
+        return json_response({"index": found.index, "partitions": partitions, "next_page": _page(found.next_page)})
 
     async def _ask_leaders(
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
@@ -184,7 +184,7 @@ class Rest:
             topics=topics, after=_after_partition(request), segments=_flag(request, "segments")
         )
         found = await self._ask(request, apis.DESCRIBE_LOGS, message, m.DescribeLogsResponse)
-        return json_answer(
+        return json_response(
             {"partitions": [_log(info) for info in found.partitions], "next_page": _page(found.next_page)}
         )
 

@@ -27,8 +27,7 @@ from flyq.net.peer.frame import (
     frame_head,
 )
 from flyq.net.peer.send_queue import Outgoing
-from flyq.net.peer.settings import LinkSettings
-from flyq.net.peer.transport import Hello, decode_hello, encode_hello
+from flyq.net.peer.transport import Hello, LinkSettings, decode_hello, encode_hello
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import TlsPipe
 

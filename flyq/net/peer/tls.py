@@ -19,13 +19,11 @@ from typing import Any, NamedTuple
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_RAFT_STRANGERS
-from flyq.net.closing import close_port
 from flyq.net.dial import dial
-from flyq.net.listen import listen_addresses
+from flyq.net.listen import close_port, listen_addresses
 from flyq.net.peer.handshake import Knock, Refusals, RefusedError, heard, identified, is_loopback
 from flyq.net.peer.link import Link
-from flyq.net.peer.settings import RAFT, LinkSettings
-from flyq.net.peer.transport import Hello, Receiver, Refusal
+from flyq.net.peer.transport import RAFT, Hello, LinkSettings, Receiver, Refusal
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls
 

@@ -30,9 +30,8 @@ from flyq.model.errors import (
     RequestTimedOut,
 )
 from flyq.model.limits import MAX_PEER_UNSENT
-from flyq.net.peer.settings import LinkSettings
 from flyq.net.peer.tls import Address, TlsTransport
-from flyq.net.peer.transport import LIFE_SIZE, Hello, Receiver, Refusal
+from flyq.net.peer.transport import LIFE_SIZE, Hello, LinkSettings, Receiver, Refusal
 from flyq.protocol.codec import decode_error, encode_error
 from flyq.replica.core.messages import PeerFrame, decode_frame, encode_frame
 from flyq.replica.peers.calls import Answer, CallsUnderWay, Quota

@@ -19,14 +19,15 @@ from flyq.model.limits import MAX_USER_NAME
 from flyq.model.security import (
     ANONYMOUS,
     CLUSTER,
+    Credential,
     Operation,
     ResourceKind,
     ScramCredential,
     SecurityView,
+    Session,
     Token,
     user_principal,
 )
-from flyq.model.session import Credential, Session
 from flyq.security.authn.attempts import Attempts
 from flyq.security.authn.principal_rules import PrincipalRule, certificate_user
 from flyq.security.authn.scram import ChannelBinding, ScramServer, password_fits

@@ -15,12 +15,13 @@ import binascii
 import hashlib
 import hmac
 import re
+import stringprep as tables
+import unicodedata
 from collections.abc import Callable
 from typing import NamedTuple
 
 from flyq.model.errors import AuthenticationFailed, UsageError
 from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, ScramCredential
-from flyq.security.authn.saslprep import saslprep
 
 MAX_MESSAGE = 4_096
 """Bytes of one message; those of FlyQ have some 200."""
@@ -29,6 +30,19 @@ _LEAST_NONCE = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")
 """Printable ASCII but the comma."""
 _REFUSED = "the user name or the password is wrong"
+
+_FORBIDDEN = (
+    tables.in_table_c12,
+    tables.in_table_c21_c22,
+    tables.in_table_c3,
+    tables.in_table_c4,
+    tables.in_table_c5,
+    tables.in_table_c6,
+    tables.in_table_c7,
+    tables.in_table_c8,
+    tables.in_table_c9,
+    tables.in_table_a1,
+)
 
 
 class ChannelBinding(NamedTuple):
@@ -241,3 +255,20 @@ def _checked_nonce(nonce: str) -> str:
     if len(nonce) < _LEAST_NONCE or not _NONCE.match(nonce):
         raise ValueError(f"a nonce has at least {_LEAST_NONCE} printable ASCII characters and no comma")
     return nonce
+
+
+def saslprep(text: str) -> str:
+    """The prepared text. Raises `UsageError` for text that is empty or holds what RFC 4013 forbids; the message never
+    shows any of it, since it is a secret."""
+    mapped = "".join(" " if tables.in_table_c12(c) else c for c in text if not tables.in_table_b1(c))
+    prepared = unicodedata.ucd_3_2_0.normalize("NFKC", mapped)
+    if not prepared:
+        raise UsageError("a password has at least one character")
+    if any(forbids(c) for c in prepared for forbids in _FORBIDDEN):
+        raise UsageError("the password holds a control character, or one that Unicode 3.2 does not know")
+    if any(tables.in_table_d1(c) for c in prepared) and (
+        any(tables.in_table_d2(c) for c in prepared)
+        or not (tables.in_table_d1(prepared[0]) and tables.in_table_d1(prepared[-1]))
+    ):
+        raise UsageError("the password mixes directions of writing")
+    return prepared

@@ -3,17 +3,26 @@ least."""
 
 from __future__ import annotations
 
+import hashlib
 import ssl
 import time
 from typing import NamedTuple
 
 from flyq.model.errors import ConfigError
 from flyq.security.authn.scram import ChannelBinding
-from flyq.security.tls.channel_binding import endpoint_binding
 from flyq.security.tls.peer_tls import TlsPipe
 
 _CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """Of TLS 1.2; those of 1.3 are all good."""
+
+_CHANNEL_BINDING = "tls-server-end-point"
+
+_HASHES = {
+    bytes.fromhex("2a864886f70d01010c"): "sha384",  # RSA
+    bytes.fromhex("2a864886f70d01010d"): "sha512",
+    bytes.fromhex("2a8648ce3d040303"): "sha384",  # ECDSA
+    bytes.fromhex("2a8648ce3d040304"): "sha512",
+}
 
 
 class PortFiles(NamedTuple):
@@ -110,3 +119,34 @@ def _load_authority(context: ssl.SSLContext, path: str) -> None:
         context.load_verify_locations(cafile=path)
     except (OSError, ValueError) as error:
         raise ConfigError(f"{path}: the authority's certificate cannot be read: {error}") from error
+
+
+def endpoint_binding(certificate: bytes) -> ChannelBinding:
+    """Return the RFC 5929 channel binding of a DER certificate, which stops a proxy from relaying a login.
+
+    The hash is that of the signature, or SHA-256 if it has none or a weak one. Python offers no binding for TLS 1.3.
+    """
+    return ChannelBinding(
+        _CHANNEL_BINDING, hashlib.new(_HASHES.get(_signed_with(certificate), "sha256"), certificate).digest()
+    )
+
+
+def _signed_with(certificate: bytes) -> bytes:
+    """The identifier of the signature's algorithm: it begins the second part of the certificate. Empty for what is no
+    certificate."""
+    whole, _ = _item(certificate, 0)
+    _, signed = _item(certificate, whole)
+    algorithm, _ = _item(certificate, signed)
+    start, end = _item(certificate, algorithm)
+    return certificate[start:end]
+
+
+def _item(data: bytes, at: int) -> tuple[int, int]:
+    """Where the content of the DER item at `at` begins and ends."""
+    size = data[at + 1] if at + 1 < len(data) else 0
+    start = at + 2
+    if size > 127:
+        count = size - 128
+        size = int.from_bytes(data[start : start + count], "big")
+        start += count
+    return start, min(start + size, len(data))

@@ -16,9 +16,8 @@ from flyq.model.cbor import encode
 from flyq.model.errors import ConfigError, MalformedCbor
 from flyq.model.limits import MAX_RAFT_FRAME, MAX_RAFT_STRANGERS, MAX_RAFT_UNSENT
 from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, KIND_PING, FrameReader, encode_frame
-from flyq.net.peer.settings import RAFT
 from flyq.net.peer.tls import Address, TlsTransport
-from flyq.net.peer.transport import Hello, Refusal, encode_hello
+from flyq.net.peer.transport import RAFT, Hello, Refusal, encode_hello
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls
 from tests.support.closed_port import CLOSED_PORT

@@ -18,7 +18,7 @@ from flyq.protocol import apis
 from flyq.protocol.messages import core as m
 from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.security.authn.scram import ChannelBinding, ScramClient
-from flyq.security.tls.channel_binding import endpoint_binding
+from flyq.security.tls.port_tls import endpoint_binding
 
 NONCE = "a-nonce-that-is-long-enough"
 WITHIN = 60

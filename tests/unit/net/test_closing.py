@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from flyq.net.closing import close_port
+from flyq.net.listen import close_port
 
 
 async def test_a_connection_accepted_just_before_is_not_left_behind() -> None:

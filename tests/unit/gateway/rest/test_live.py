@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.gateway.rest import live
-from flyq.model.security import Quota
-from flyq.model.session import Credential, Session
+from flyq.model.security import Credential, Quota, Session
 from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.security.quotas import Quotas

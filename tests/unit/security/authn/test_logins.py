@@ -7,8 +7,18 @@ import pytest
 
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotReady
 from flyq.model.limits import MAX_USER_NAME
-from flyq.model.security import ANONYMOUS, NO_SECURITY, Acl, Operation, ResourceKind, SecurityView, Token, User
-from flyq.model.session import Credential, Session
+from flyq.model.security import (
+    ANONYMOUS,
+    NO_SECURITY,
+    Acl,
+    Credential,
+    Operation,
+    ResourceKind,
+    SecurityView,
+    Session,
+    Token,
+    User,
+)
 from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, Attempts, place_of
 from flyq.security.authn.logins import PAGE_SECONDS, Logins
 from flyq.security.authn.principal_rules import parse_rule

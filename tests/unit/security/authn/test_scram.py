@@ -10,8 +10,7 @@ import pytest
 
 from flyq.model.errors import AuthenticationFailed, UsageError
 from flyq.model.security import ScramCredential
-from flyq.security.authn.saslprep import saslprep
-from flyq.security.authn.scram import MAX_MESSAGE, ChannelBinding, ScramClient, ScramServer, make_credential
+from flyq.security.authn.scram import MAX_MESSAGE, ChannelBinding, ScramClient, ScramServer, make_credential, saslprep
 
 SALT = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
 USERS = {"user": make_credential("pencil", SALT, 4096)}

@@ -17,7 +17,7 @@ from flyq.model.errors import ConfigError, FlyqError
 from flyq.security.authn.principal_rules import certificate_user, parse_rule
 from flyq.security.authn.scram import make_credential
 from flyq.security.authn.verifier import read_verifier, write_verifier
-from flyq.security.tls.channel_binding import endpoint_binding
+from flyq.security.tls.port_tls import endpoint_binding
 
 NOW = datetime.datetime.now(datetime.UTC)
 
