@@ -10,9 +10,8 @@ All clients of a process share one background thread; they may be used from any 
 from __future__ import annotations
 
 from flyq.sync.admin import Admin
-from flyq.sync.batches import ConsumerBatch
 from flyq.sync.client import Client, connect
-from flyq.sync.consumer import Consumer
+from flyq.sync.consumer import Consumer, ConsumerBatch
 from flyq.sync.deadline import timeout
 from flyq.sync.delivery import Delivery
 from flyq.sync.producer import Producer

@@ -44,7 +44,7 @@ class Background:
     """Made by `current`. `run`, `do` and `tell` may be called from any thread."""
 
     def __init__(self) -> None:
-        self.loop = _new_loop()
+        self.loop = asyncio.new_event_loop()
         self.loop.set_default_executor(DaemonExecutor())
         self.forked = False
         self.stopped = False
@@ -168,10 +168,6 @@ def _after_fork() -> None:
         _current.forked = True
         _inherited.append(_current)
         _current = None
-
-
-def _new_loop() -> asyncio.AbstractEventLoop:
-    return asyncio.new_event_loop()
 
 
 atexit.register(_at_exit)

@@ -22,9 +22,8 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.sync.admin import Admin
 from flyq.sync.background import Background, current, refuse_in_loop
-from flyq.sync.consumer import Consumer
-from flyq.sync.handlers import ThreadListener
-from flyq.sync.inbox import Inbox
+from flyq.sync.consumer import Consumer, ThreadListener
+from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
 
 _AT_ONCE = 500
@@ -40,7 +39,7 @@ class Client:
         self._inner = make()
         self._background: Background | None = None
         self._in_child: Client | None = None
-        self._end: Ending | None = None
+        self._end: ClientCloser | None = None
         self._starting = threading.Lock()
         self._closed = False
         _clients.add(self)
@@ -88,7 +87,7 @@ class Client:
                 inner, self._inner = self._inner, self._make()  # a client is started once: the next attempt has its own
                 background.run(inner.start)
                 self._inner = inner
-                self._end = Ending(self, inner, background)
+                self._end = ClientCloser(self, inner, background)
                 background.open.add(self._end)
                 weakref.finalize(self, _forget, background, self._end).atexit = False
                 self._background = background
@@ -261,7 +260,7 @@ class Client:
                 background.tell(lambda: background.loop.create_task(end()))
 
 
-class Ending:
+class ClientCloser:
     """How a connected client is closed: by itself, at exit, or when nobody holds it any more."""
 
     def __init__(self, client: Client, inner: api.Client, background: Background) -> None:
@@ -294,7 +293,7 @@ class Ending:
             self._background.open.discard(self)
 
 
-def _forget(background: Background, end: Ending) -> None:
+def _forget(background: Background, end: ClientCloser) -> None:
     if not background.forked and end in background.open:
         background.tell(lambda: background.loop.create_task(end.finish()))
 

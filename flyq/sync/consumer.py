@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import signal
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Executor
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from contextlib import contextmanager
+from types import FrameType, TracebackType
+from typing import Any, ParamSpec, TypeVar
 
 from flyq.client import records
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.consumer.groupless import Handler
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.records import ConsumerRecord
+from flyq.client.records import ConsumerRecord, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import SystemClock
@@ -20,14 +24,8 @@ from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.sync.background import Background
 from flyq.sync.batch_cursor import BatchCursor
-from flyq.sync.batches import ConsumerBatch, first_of_each
-from flyq.sync.consumer_calls import ConsumerCalls
 from flyq.sync.executor import DaemonExecutor
-from flyq.sync.handlers import refuse_coroutine
-from flyq.sync.sigterm import on_sigterm
-
-if TYPE_CHECKING:
-    from flyq.sync.client import Client
+from flyq.sync.wrappers import blocking, in_loop
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -42,18 +40,18 @@ _BUSY = "another thread is asking for records of this consumer; one at a time ma
 _now = SystemClock().monotonic
 
 
-class Consumer(ConsumerCalls):
+class Consumer:
     """Made by `client.consumer(...)`; a context manager, and started by its first use if that comes before. One thread
     at a time may ask it for records; the other methods may be called from any."""
 
-    def __init__(self, client: Client, background: Background, inner: AsyncConsumer) -> None:
-        self._client = client
+    def __init__(self, client: object, background: Background, inner: AsyncConsumer) -> None:
+        self._client = client  # an unreferenced client closes itself
         self._background = background
         self._inner = inner
         self._started = False
         self._start_lock = threading.Lock()
-        self._asking = threading.Lock()
-        self._lent: BatchCursor | None = None
+        self._polling = threading.Lock()
+        self._cursor: BatchCursor | None = None
         self._due = 0.0
 
     # -- life ---------------------------------------------------------------------------------------------
@@ -92,7 +90,7 @@ class Consumer(ConsumerCalls):
     async def _finish(self, kind: type[BaseException] | None) -> None:
         """`kind` None: the block was left well, so what is in hand is done."""
         self._settle()
-        self._lent = None
+        self._cursor = None
         await self._inner.__aexit__(kind, None, None)
 
     @property
@@ -129,13 +127,13 @@ class Consumer(ConsumerCalls):
 
         async def get() -> dict[TopicPartition, list[ConsumerRecord]]:
             self._settle()
-            self._lent = None
+            self._cursor = None
             return await self._inner.getmany(timeout_ms=timeout_ms, max_records=max_records)
 
         def unwanted(found: dict[TopicPartition, list[ConsumerRecord]]) -> None:
-            self._take_back(of_one[0] for of_one in found.values())
+            self._rewind(of_one[0] for of_one in found.values())
 
-        with self._alone():
+        with self._poll_lock():
             return self._background.run_taking(get, unwanted)
 
     def batches(self, *, max_records: int | None = None, timeout_ms: int | None = None) -> Iterator[ConsumerBatch]:
@@ -146,15 +144,15 @@ class Consumer(ConsumerCalls):
 
         async def step() -> records.ConsumerBatch | None:
             self._settle()
-            self._lent = None
+            self._cursor = None
             return await anext(inner, None)
 
         def unwanted(batch: records.ConsumerBatch | None) -> None:
-            self._take_back(first_of_each(batch.records if batch is not None else ()))
+            self._rewind(first_of_each(batch.records if batch is not None else ()))
 
         try:
             while True:
-                with self._alone():
+                with self._poll_lock():
                     batch = self._background.run_taking(step, unwanted)
                 if batch is None:
                     return
@@ -181,6 +179,35 @@ class Consumer(ConsumerCalls):
                 yield from found
         finally:
             self._end(inner)
+
+    # -- positions and offsets ------------------------------------------------------------------------------
+
+    @property
+    def assignment(self) -> frozenset[TopicPartition]:
+        """The partitions assigned to this consumer."""
+
+        async def get() -> frozenset[TopicPartition]:
+            return self._inner.assignment
+
+        return self._run(get)
+
+    assign = blocking(AsyncConsumer.assign)
+    seek = in_loop(AsyncConsumer.seek)
+    seek_to_beginning = blocking(AsyncConsumer.seek_to_beginning)
+    seek_to_end = blocking(AsyncConsumer.seek_to_end)
+    seek_to_time = blocking(AsyncConsumer.seek_to_time)
+    position = blocking(AsyncConsumer.position)
+    pause = in_loop(AsyncConsumer.pause)
+    resume = in_loop(AsyncConsumer.resume)
+    paused = in_loop(AsyncConsumer.paused)
+    high_watermark = in_loop(AsyncConsumer.high_watermark)
+    beginning_offsets = blocking(AsyncConsumer.beginning_offsets)
+    end_offsets = blocking(AsyncConsumer.end_offsets)
+    offsets_for_times = blocking(AsyncConsumer.offsets_for_times)
+    skip_corrupt = in_loop(AsyncConsumer.skip_corrupt)
+    lag = blocking(AsyncConsumer.lag)
+    commit = blocking(AsyncConsumer.commit)
+    committed = blocking(AsyncConsumer.committed)
 
     # -- groups -------------------------------------------------------------------------------------------
 
@@ -231,7 +258,7 @@ class Consumer(ConsumerCalls):
         refuse_coroutine(handler, "handler of run()")
         pool = DaemonExecutor(concurrency, "flyq-handler")
         try:
-            with self._alone(), on_sigterm(self._stop_running, active=handle_sigterm):
+            with self._poll_lock(), on_sigterm(self._stop_running, active=handle_sigterm):
                 self._run(
                     self._inner.run,
                     handler,
@@ -261,63 +288,55 @@ class Consumer(ConsumerCalls):
         self._ready()
         return self._background.run(settled)
 
-    def _do(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        async def settled() -> T:
-            self._settle()
-            return function(*args, **kwargs)
-
-        self._ready()
-        return self._background.run(settled)
-
     def _ready(self) -> None:
         if not self._started:
             self.start()
 
-    def _alone(self) -> _Alone:
+    def _poll_lock(self) -> _PollLock:
         """For a call that asks for records. Raises `UsageError` when another thread does, `ClientForked`."""
         self._background.check()
         self._ready()
-        return _Alone(self._asking)
+        return _PollLock(self._polling)
 
     def _next(self) -> ConsumerRecord:
         """The next of the records lent, else the first of the next batch."""
-        asking = self._asking
-        if not asking.acquire(blocking=False):
+        polling = self._polling
+        if not polling.acquire(blocking=False):
             raise UsageError(_BUSY)
         try:
-            lent = self._lent
-            record = lent.hand_next() if lent is not None and not self._background.forked else None
+            cursor = self._cursor
+            record = cursor.hand_next() if cursor is not None and not self._background.forked else None
             if record is None:
                 self._background.check()
                 self._ready()
-                record = self._background.run_taking(self._lend, lambda record: self._take_back([record]))
+                record = self._background.run_taking(self._next_batch, lambda record: self._rewind([record]))
                 self._due = _now() + _SETTLE_SECONDS
             elif _now() >= self._due:
                 self._background.tell(self._settle)
                 self._due = _now() + _SETTLE_SECONDS
             return record
         finally:
-            asking.release()
+            polling.release()
 
-    async def _lend(self) -> ConsumerRecord:
+    async def _next_batch(self) -> ConsumerRecord:
         self._settle()
-        self._lent = None
+        self._cursor = None
         record = None
         while record is None:
             self._inner._begin_call()
             chunk = await self._inner._next_chunk(None)
             if chunk is not None:
-                lent = BatchCursor(chunk, self._inner)
-                record = lent.hand_next()
-                lent.settle()
-        self._lent = lent
+                cursor = BatchCursor(chunk, self._inner)
+                record = cursor.hand_next()
+                cursor.settle()
+        self._cursor = cursor
         return record
 
     def _settle(self) -> None:
-        if self._lent is not None:
-            self._lent.settle()
+        if self._cursor is not None:
+            self._cursor.settle()
 
-    def _take_back(self, firsts: Iterable[ConsumerRecord]) -> None:
+    def _rewind(self, firsts: Iterable[ConsumerRecord]) -> None:
         """A call was interrupted while its result came: the records are handed out again."""
         for record in firsts:
             tp = TopicPartition(record.topic, record.partition)
@@ -336,7 +355,7 @@ async def _ended(close: Callable[[], Coroutine[Any, Any, None]]) -> None:
     await close()
 
 
-class _Alone:
+class _PollLock:
     """Holds the right to ask for records."""
 
     __slots__ = ("_lock",)
@@ -350,3 +369,78 @@ class _Alone:
 
     def __exit__(self, *_: object) -> None:
         self._lock.release()
+
+
+class ConsumerBatch:
+    """Some records in the order in which the consumer hands them out; never empty. `offsets` are what stands behind
+    them."""
+
+    __slots__ = ("_background", "_inner", "offsets", "records")
+
+    def __init__(self, inner: records.ConsumerBatch, background: Background) -> None:
+        self.records: list[ConsumerRecord] = inner.records
+        self.offsets: Offsets = inner.offsets
+        self._inner = inner
+        self._background = background
+
+    def commit(self) -> None:
+        """All records of this batch are done, and no others. Raises as `consumer.commit`."""
+        self._background.run(self._inner.commit)
+
+
+def first_of_each(found: Iterable[ConsumerRecord]) -> list[ConsumerRecord]:
+    """The first record of each partition."""
+    firsts: dict[tuple[str, int], ConsumerRecord] = {}
+    for record in found:
+        firsts.setdefault((record.topic, record.partition), record)
+    return list(firsts.values())
+
+
+class ThreadListener:
+    """A rebalance listener whose methods may wait, and call the consumer."""
+
+    def __init__(self, listener: Any) -> None:
+        self._listener = listener
+        for name in ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost"):
+            refuse_coroutine(getattr(listener, name, None), f"listener's {name}")
+
+    async def on_partitions_assigned(self, partitions: list[TopicPartition]) -> None:
+        """See `RebalanceListener`."""
+        await self._call("on_partitions_assigned", partitions)
+
+    async def on_partitions_revoked(self, partitions: list[TopicPartition]) -> None:
+        """See `RebalanceListener`."""
+        await self._call("on_partitions_revoked", partitions)
+
+    async def on_partitions_lost(self, partitions: list[TopicPartition]) -> None:
+        """See `RebalanceListener`."""
+        await self._call("on_partitions_lost", partitions)
+
+    async def _call(self, name: str, partitions: list[TopicPartition]) -> None:
+        method = getattr(self._listener, name, None)
+        if method is not None:
+            await asyncio.to_thread(method, partitions)
+
+
+def refuse_coroutine(function: Any, what: str) -> None:
+    """Raise `UsageError` for a coroutine function."""
+    if inspect.iscoroutinefunction(function):
+        raise UsageError(f"the {what} is a plain function in flyq.sync; coroutines belong to the asyncio client")
+
+
+@contextmanager
+def on_sigterm(stop: Callable[[], None], *, active: bool = True) -> Iterator[None]:
+    """Within the block SIGTERM calls `stop`, unless the program has a handler of its own; only in the main thread."""
+    in_main = threading.current_thread() is threading.main_thread()
+    if not active or not in_main or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        yield
+        return
+
+    def handle(number: int, frame: FrameType | None) -> None:
+        stop()
+
+    before = signal.signal(signal.SIGTERM, handle)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)

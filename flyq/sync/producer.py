@@ -6,7 +6,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from flyq.client.api import Client as AsyncClient
 from flyq.client.producer.accumulator import check_timestamp
@@ -20,12 +20,19 @@ from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.records.builder import record_size
 from flyq.records.message import Headers, Message, own_headers
 from flyq.sync.deadline import seconds_left
-from flyq.sync.delivery import Delivery
-
-if TYPE_CHECKING:
-    from flyq.sync.client import Client
+from flyq.sync.delivery import Delivery, Inbox
 
 _wall_ms = SystemClock().wall_ms
+
+
+class ProducerOwner(Protocol):
+    """The part of the client that a producer uses to connect, and to reconnect after a fork."""
+
+    _starting: threading.Lock
+
+    def _open_producer(self, make: Callable[[AsyncClient], AsyncProducer]) -> tuple[AsyncProducer, Inbox]: ...
+
+    def _for_child(self) -> ProducerOwner: ...
 
 
 class Producer:
@@ -33,8 +40,8 @@ class Producer:
     partition are written in the order of the calls of each thread. One that has sent nothing may be used in forked
     children."""
 
-    def __init__(self, client: Client, make: Callable[[AsyncClient], AsyncProducer]) -> None:
-        self._client = client  # as long as one of its producers is held, nobody has let go of it
+    def __init__(self, client: ProducerOwner, make: Callable[[AsyncClient], AsyncProducer]) -> None:
+        self._client = client  # an unreferenced client closes itself
         self._make = make
         self._inner, self._inbox = client._open_producer(make)
         self._background = self._inbox.background
@@ -169,7 +176,7 @@ class Producer:
         call may have sent some."""
 
         async def send() -> SendResults:
-            await self._inbox.in_turn()
+            await self._inbox.drain()
             return await self._inner.send_many(topic, records, partition=partition)
 
         self._check_open()
@@ -182,7 +189,7 @@ class Producer:
         """Wait until the buffer has room for `size` bytes; first come, first served. Raises `ClientClosed`."""
 
         async def wait() -> None:
-            await self._inbox.in_turn()
+            await self._inbox.drain()
             await self._inner.room(size)
 
         self._check_open()
@@ -199,7 +206,7 @@ class Producer:
         until = None if timeout_ms is None else self._background.loop.time() + timeout_ms / 1000
         try:
             async with asyncio.timeout_at(until):
-                await self._inbox.in_turn()
+                await self._inbox.drain()
         except TimeoutError:
             raise DeliveryTimeout(
                 f"{self.buffered_bytes} bytes were still not delivered after {timeout_ms} ms"

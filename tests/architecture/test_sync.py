@@ -14,7 +14,7 @@ from flyq.client.admin import admin
 from flyq.client.consumer import consumer
 from flyq.client.group import consumer as group_consumer
 from flyq.client.producer import batch, producer
-from tools.write_sync import FACES, ROOT, Face, content
+from tools.write_sync import ROOT, TARGET, content
 
 PAIRS: list[tuple[type[Any], type[Any]]] = [
     (api.Client, sync.Client),
@@ -72,8 +72,7 @@ def test_every_call_has_its_twin(ours: type[Any], twin: type[Any], name: str) ->
     member = public(ours)[name]
     other = public(twin).get(RENAMED.get(name, name))
     assert other is not None, (
-        f"flyq.sync.{twin.__name__} lacks {name}: run `python tools/write_sync.py`, or write it by hand and add "
-        "it to BY_HAND there"
+        f"flyq.sync.{twin.__name__} lacks {name}: add it, or for Admin run `python tools/write_sync.py`"
     )
     assert not inspect.iscoroutinefunction(other)
     assert not inspect.isasyncgenfunction(other)
@@ -103,9 +102,8 @@ def test_connect() -> None:
     assert parameters(sync.connect) == parameters(api.connect)
 
 
-@pytest.mark.parametrize("face", FACES, ids=lambda face: face.name)
-def test_what_is_written_by_the_program_is_up_to_date(face: Face) -> None:
-    assert (ROOT / face.path).read_text() == content(face), "run `python tools/write_sync.py`"
+def test_generated_admin_is_up_to_date() -> None:
+    assert TARGET.read_text() == content(), "run `python tools/write_sync.py`"
 
 
 def test_the_check_sees_what_is_missing() -> None:

@@ -117,7 +117,7 @@ def test_one_thread_at_a_time(client: sync.Client, topic: str) -> None:
     with client.consumer(topic) as consumer:
         thread = threading.Thread(target=work)
         thread.start()
-        while not consumer._asking.locked():
+        while not consumer._polling.locked():
             thread.join(0.001)
         for ask in (consumer.getone, consumer.getmany, lambda: next(consumer.batches())):
             with pytest.raises(e.UsageError, match="another thread"):
