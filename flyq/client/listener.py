@@ -1,4 +1,4 @@
-"""What a consumer tells of the partitions that it gets and gives back."""
+"""Callbacks for changes to a group member's assignment."""
 
 from __future__ import annotations
 
@@ -10,17 +10,31 @@ from flyq.model.ids import TopicPartition
 
 
 class RebalanceListener:
-    """Give one to `client.consumer(..., listener=...)`. The methods may be plain functions or coroutines; one is called
-    at a time. What they raise is logged and harms nobody."""
+    """Callbacks for assignment changes. Pass an instance to `client.consumer(..., listener=...)`.
+
+    Methods may be plain or coroutine functions. They are called one at a time; exceptions are logged and ignored.
+    """
 
     def on_partitions_assigned(self, partitions: list[TopicPartition]) -> Any:
-        """These are the consumer's now; no record of them was handed out yet. `seek` is allowed."""
+        """Called before any record of newly assigned partitions is returned. It may call `seek`.
+
+        Args:
+            partitions: The added partitions, not the whole assignment.
+        """
 
     def on_partitions_revoked(self, partitions: list[TopicPartition]) -> Any:
-        """These are given back when this returns: finish, and commit. What was handed out before is done."""
+        """Called before partitions are released, once their returned records are processed. It may call `commit`.
+
+        Args:
+            partitions: The partitions that are released when this method returns.
+        """
 
     def on_partitions_lost(self, partitions: list[TopicPartition]) -> Any:
-        """These are another member's already: drop what belongs to them, commits would be refused."""
+        """Called when partitions may already belong to another member. Discard their state; commits would fail.
+
+        Args:
+            partitions: The lost partitions.
+        """
 
 
 async def call(listener: Any, name: str, partitions: Iterable[TopicPartition]) -> None:

@@ -1,7 +1,7 @@
-"""Which partition a record goes to: strategies by name, chosen by the topic's configuration or by the producer.
+"""Partitioners, selected by name in the topic configuration or the producer settings.
 
-A key's partition is `CRC-32C(key) mod partitions` (CRC-32C as in the batch header, an unsigned number). It depends
-on nothing else, so producers in any language agree. Test vectors, hash and partition of 6:
+A key's partition is its unsigned CRC-32C modulo the partition count, so that producers in any language agree.
+Test vectors (key, hash, partition out of 6):
 
     b""            0x00000000  0
     b"a"           0xc1d04330  0
@@ -23,26 +23,30 @@ from flyq.model.registry import Registry
 
 
 class Partitioner(Protocol):
-    """State of one topic in one producer. `count` is the topic's number of partitions, at least 1."""
+    """Chooses partitions for records. A producer creates one instance per topic.
+
+    Register a factory that takes a `random.Random` in the `flyq.partitioner` entry point group. In every method,
+    `count` is the topic's partition count (at least 1), and returned partitions must be in `range(count)`.
+    """
 
     def for_key(self, key: bytes, count: int) -> int:
-        """Partition of a record with a key."""
+        """Return the partition for a record with this `key`."""
         ...
 
     def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
-        """The same for many keys at once."""
+        """Return the partition for each of `keys`, in order."""
         ...
 
     def for_keyless(self, count: int) -> int:
-        """Partition of the next record without a key."""
+        """Return the partition for the next record without a key."""
         ...
 
     def keyless_run(self, count: int) -> bool:
-        """May records without a key that come together stay together until their batch is full?"""
+        """Return whether consecutive records without a key may stay on one partition until its batch is full."""
         ...
 
     def new_batch(self, count: int) -> None:
-        """A batch of the partition that `for_keyless` named is full or gone: the next may go elsewhere."""
+        """Called when the batch chosen by `for_keyless` is full or sent, so the next may use another partition."""
         ...
 
 

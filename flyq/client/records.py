@@ -1,9 +1,9 @@
-"""What a consumer hands out and what a producer gets back."""
+"""Record and offset types of the producer and consumer APIs."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -13,7 +13,18 @@ from flyq.records.message import Headers
 
 
 class ConsumerRecord(msgspec.Struct, gc=False, frozen=True):
-    """A record read. `timestamp` is ms since 1970, `value` None a tombstone, `leader_epoch` that of its batch."""
+    """A record returned by a consumer.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number.
+        offset: The record's offset in the partition.
+        timestamp: Milliseconds since the Unix epoch.
+        key: The key, or None.
+        value: The value, or None for a tombstone.
+        headers: `(name, value)` pairs in their original order.
+        leader_epoch: The leader epoch of the record's batch, or -1 if unknown.
+    """
 
     topic: str
     partition: int
@@ -25,8 +36,19 @@ class ConsumerRecord(msgspec.Struct, gc=False, frozen=True):
     leader_epoch: int = -1
 
 
+Handler: TypeAlias = Callable[[ConsumerRecord], Any]
+"""A coroutine function, or a plain one (which blocks the event loop unless `run` has an executor)."""
+
+
 class RecordMetadata(msgspec.Struct, gc=False, frozen=True):
-    """Where a record went. `offset` is -1 under acks=0, where the broker does not answer."""
+    """The acknowledgement of a produced record.
+
+    Attributes:
+        topic: The topic name.
+        partition: The partition number.
+        offset: The record's offset, or -1 with `acks=0`.
+        timestamp: Milliseconds since the Unix epoch.
+    """
 
     topic: str
     partition: int
@@ -35,15 +57,25 @@ class RecordMetadata(msgspec.Struct, gc=False, frozen=True):
 
 
 class OffsetAndTimestamp(msgspec.Struct, gc=False, frozen=True):
-    """The first record that is not older than the time asked."""
+    """The result of an offset lookup by timestamp.
+
+    Attributes:
+        offset: The offset of the first record at or after the requested time.
+        timestamp: That record's timestamp, in milliseconds since the Unix epoch.
+    """
 
     offset: int
     timestamp: int
 
 
 class OffsetAndMetadata(msgspec.Struct, gc=False, frozen=True):
-    """A committed offset: that of the next record to read. `leader_epoch` is that of the record before it (-1 = not
-    known), `metadata` any text of at most 1,024 bytes."""
+    """A committed offset.
+
+    Attributes:
+        offset: The offset of the next record to read.
+        metadata: Application-defined text of at most 1,024 bytes.
+        leader_epoch: The leader epoch of the preceding record, or -1 if unknown.
+    """
 
     offset: int
     metadata: str = ""
@@ -54,15 +86,24 @@ Offsets: TypeAlias = dict[TopicPartition, OffsetAndMetadata]
 
 
 class ConsumerBatch(msgspec.Struct, frozen=True):
-    """Some records in the order in which the consumer hands them out; never empty. `offsets` are what stands behind
-    them."""
+    """Records yielded by `Consumer.batches`.
+
+    Attributes:
+        records: At least one record, in offset order within each partition.
+        offsets: The offsets that `commit` stores. Empty without a group.
+    """
 
     records: list[ConsumerRecord]
     offsets: Offsets = {}
     committer: Callable[[Offsets], Awaitable[None]] | None = None
 
     async def commit(self) -> None:
-        """All records of this batch are done, and no others. Raises as `consumer.commit`."""
+        """Commit the offset after this batch's last record in each of its partitions.
+
+        Raises:
+            UsageError: The consumer has no `group_id`.
+            FlyqError: See `GroupConsumer.commit`.
+        """
         if self.committer is None:
             raise UsageError("this consumer has no group to commit for: give it a group_id")
         await self.committer(self.offsets)

@@ -1,4 +1,4 @@
-"""How often, and after which pauses, a handler is tried again."""
+"""The retry policy for record handlers."""
 
 from __future__ import annotations
 
@@ -11,8 +11,17 @@ from flyq.model.units import parse_duration_ms
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """`attempts` in all (1 = no retry). `backoff`: the first pause and the longest, `"1s..1m"`; between them it
-    doubles, 20 % up or down at random. `on`: which exceptions are worth another attempt; others fail at once."""
+    """The retry policy of `GroupConsumer.run`.
+
+    Args:
+        attempts: The total number of attempts; 1 disables retries.
+        backoff: The initial and maximum delay, such as `"1s..1m"`, or one fixed delay. The delay doubles after each
+            attempt and has 20% jitter.
+        on: The exception types to retry. Any other exception fails the record immediately.
+
+    Raises:
+        UsageError: `attempts` or `backoff` is invalid.
+    """
 
     attempts: int = 5
     backoff: str = "1s..1m"
@@ -24,7 +33,7 @@ class Retry(msgspec.Struct, frozen=True):
         self.bounds()
 
     def bounds(self) -> tuple[float, float]:
-        """Seconds of the first pause and of the longest. Raises `UsageError`."""
+        """Return the initial and maximum delay in seconds."""
         low, dots, high = self.backoff.partition("..")
         try:
             first = parse_duration_ms(low) / 1000
@@ -36,10 +45,10 @@ class Retry(msgspec.Struct, frozen=True):
         return first, longest
 
     def may_follow(self, attempt: int, error: Exception) -> bool:
-        """May another attempt follow this one (counted from 1), which ended so?"""
+        """Return whether to retry after attempt number `attempt` (from 1) raised `error`."""
         return attempt < self.attempts and isinstance(error, self.on)
 
     def pause(self, attempt: int, random: Random) -> float:
-        """Seconds between attempt number `attempt` and the next."""
+        """Return the delay in seconds after attempt number `attempt`, with jitter drawn from `random`."""
         first, longest = self.bounds()
         return min(longest, first * 2.0 ** min(attempt - 1, 60)) * random.uniform(0.8, 1.2)

@@ -1,4 +1,4 @@
-"""What people produce and what they read back."""
+"""Record types for producing and for reading a log."""
 
 from __future__ import annotations
 
@@ -17,7 +17,14 @@ def own_headers(headers: Headers) -> Headers:
 
 
 class Message(msgspec.Struct, gc=False):
-    """A record to produce. `value` None is a tombstone; `timestamp` is ms since 1970, None = now."""
+    """A record to produce.
+
+    Attributes:
+        value: The value, or None for a tombstone.
+        key: The key, or None.
+        headers: `(name, value)` pairs. Names may repeat, and order is preserved.
+        timestamp: Milliseconds since the Unix epoch. The default is the time of sending.
+    """
 
     value: bytes | None
     key: bytes | None = None
@@ -26,7 +33,15 @@ class Message(msgspec.Struct, gc=False):
 
 
 class StoredRecord(msgspec.Struct, gc=False, frozen=True):
-    """A record as the log holds it."""
+    """A record as stored in a log.
+
+    Attributes:
+        offset: The record's offset in the partition.
+        timestamp: Milliseconds since the Unix epoch.
+        key: The key, or None.
+        value: The value, or None for a tombstone.
+        headers: `(name, value)` pairs in their original order.
+    """
 
     offset: int
     timestamp: int

@@ -14,9 +14,8 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.client import records
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
-from flyq.client.consumer.groupless import Handler
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.records import ConsumerRecord, Offsets
+from flyq.client.records import ConsumerRecord, Handler, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import SystemClock

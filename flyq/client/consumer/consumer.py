@@ -1,17 +1,17 @@
-"""The consumer's user side: positions, and records in whatever form is asked for.
+"""The consumer API: assignment, positions and record iteration.
 
-A `Fetcher` brings batches; here they are decoded when their turn comes, one batch at a time, and handed out from the
-decoded list without suspending for each record. `position` moves when a record is handed out.
+A `Fetcher` prefetches batches. They are decoded here one at a time, and records are returned without suspending for
+each one. The position advances when a record is returned.
 
-Between two records of a batch anything may happen: the user seeks or pauses, another call goes on with the batch, the
-topic is made again. So a batch's records and positions count only while its chunk `is_valid`, and whoever has waited
-or yielded looks again before he sets a position.
+Between two records the application may seek or pause, another call may continue the batch, or the topic may be
+recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid` before it sets a position.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from concurrent.futures import Executor
 from types import TracebackType
 
 from flyq.client.cluster.cluster import Cluster
@@ -19,11 +19,11 @@ from flyq.client.cluster.leaders import first_error, list_offsets
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.decode import check, is_heavy, to_records
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.consumer.groupless import Groupless
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.partition_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.pending_records import Chunk, Gathered
-from flyq.client.records import ConsumerBatch, ConsumerRecord, OffsetAndTimestamp
+from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
+from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (
     ClientClosed,
@@ -44,9 +44,12 @@ _BREATH = 0.005
 """Seconds after which a consumer that never has to wait lets the loop run once."""
 
 
-class Consumer(Groupless):
-    """Made by `client.consumer(...)`; an async context manager. One task at a time may ask it for records; the
-    other methods may be called from anywhere in its loop."""
+class Consumer:
+    """Reads records from topics or partitions. Create one with `client.consumer()` and use it as a context manager.
+
+    Only one caller at a time may wait for records; the other methods may be called concurrently. Reading, seeking and
+    pausing raise `UsageError` before the consumer has started and `ClientClosed` after it has closed.
+    """
 
     def __init__(
         self,
@@ -82,8 +85,14 @@ class Consumer(Groupless):
         await self.aclose()
 
     async def start(self) -> None:
-        """Find the topics and where to start; then prefetching begins. Raises `UnknownTopic` and such, and
-        `RequestTimedOut` when a position cannot be found in time."""
+        """Resolve the starting offsets and begin prefetching. Entering the context manager calls this.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            UnknownPartition: A partition does not exist.
+            RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
+            UsageError: The consumer was already started or closed.
+        """
         self._cluster.check_loop()
         if self._fetcher is not None or self._closed:
             raise UsageError("a consumer is started once")
@@ -104,8 +113,7 @@ class Consumer(Groupless):
             raise
 
     async def aclose(self) -> None:
-        """Stop reading. An `async for` over the consumer ends; other calls under way raise `ClientClosed`. Takes
-        no longer than a turn of the loop."""
+        """Close the consumer immediately. Iteration ends, and other pending calls raise `ClientClosed`."""
         self._cluster.check_loop()
         self._closed = True
         if self._fetcher is not None:
@@ -115,14 +123,23 @@ class Consumer(Groupless):
 
     @property
     def is_closed(self) -> bool:
-        """Nothing can be read any more."""
+        """Whether the consumer is closed."""
         return self._closed
 
     # -- assignment and positions -------------------------------------------------------------------------
 
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
-        """Read these partitions from now on, and no others. Those read before go on where they stand; new ones
-        start by `auto_offset_reset`, and with `none` when `seek` says where. Raises as `start`."""
+        """Replace the assignment.
+
+        Args:
+            partitions: The partitions to read. Those already assigned keep their position. New ones start according to
+                `auto_offset_reset`; with `"none"`, call `seek` before reading.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            UnknownPartition: A partition does not exist.
+            RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
+        """
         self._open_fetcher().topics = ()
         await self._assign(partitions)
 
@@ -144,11 +161,19 @@ class Consumer(Groupless):
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
-        """The partitions that are read."""
+        """The partitions currently assigned to this consumer."""
         return frozenset(self._open_fetcher().state.partitions)
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
-        """Go on at `offset`. An offset that is not in the log meets `auto_offset_reset` when it is read."""
+        """Set the position of a partition.
+
+        Args:
+            partition: An assigned partition.
+            offset: The next offset to read. If it is out of range when fetched, `auto_offset_reset` applies.
+
+        Raises:
+            UsageError: The partition is not assigned, or the offset is not a non-negative integer.
+        """
         if type(offset) is not int or offset < 0:
             raise UsageError(f"an offset is a number from 0 on, not {offset!r}; see seek_to_beginning and seek_to_end")
         state = self._state(partition)
@@ -157,27 +182,70 @@ class Consumer(Groupless):
         self._open_fetcher().changed()
 
     async def seek_to_beginning(self, *partitions: TopicPartition) -> None:
-        """Go on at the first offsets of these partitions (none = all)."""
+        """Seek to the log start offset.
+
+        Args:
+            *partitions: The default is all assigned partitions.
+
+        Raises:
+            UsageError: A partition is not assigned to this consumer.
+            RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
+        """
         await self._look_up(Reset(AT_EARLIEST), partitions)
 
     async def seek_to_end(self, *partitions: TopicPartition) -> None:
-        """Go on behind the last records of these partitions (none = all)."""
+        """Seek to the high watermark, so that only new records are read.
+
+        Args:
+            *partitions: The default is all assigned partitions.
+
+        Raises:
+            UsageError: A partition is not assigned to this consumer.
+            RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
+        """
         await self._look_up(Reset(AT_LATEST), partitions)
 
     async def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
-        """Go on at the first record that is not older than `timestamp_ms`, at the end if there is none."""
+        """Seek to the first record at or after a timestamp, or to the end if there is none.
+
+        Args:
+            timestamp_ms: Milliseconds since the Unix epoch.
+            *partitions: The default is all assigned partitions.
+
+        Raises:
+            UsageError: A partition is not assigned, or the timestamp is not a non-negative integer.
+            RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
+        """
         if type(timestamp_ms) is not int or timestamp_ms < 0:
             raise UsageError(f"a time is milliseconds since 1970, not {timestamp_ms!r}")
         await self._look_up(Reset(timestamp_ms), partitions)
 
     async def position(self, partition: TopicPartition) -> int:
-        """Offset of the next record to be handed out."""
+        """Get the position of a partition, waiting for any pending offset lookup.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The offset of the next record to read.
+
+        Raises:
+            UsageError: A partition is not assigned to this consumer.
+            RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
+        """
         self._state(partition)
         await self._resolved([partition])
         return self._state(partition).position
 
     def pause(self, *partitions: TopicPartition) -> None:
-        """Hand nothing out of these partitions (none = all) until `resume`."""
+        """Stop returning records from partitions until `resume` is called.
+
+        Args:
+            *partitions: The default is all assigned partitions.
+
+        Raises:
+            UsageError: A partition is not assigned to this consumer.
+        """
         fetcher = self._open_fetcher()
         for state in self._states(partitions):
             state.paused = True
@@ -186,31 +254,79 @@ class Consumer(Groupless):
         fetcher.changed()
 
     def resume(self, *partitions: TopicPartition) -> None:
-        """End the pause of these partitions (none = all)."""
+        """Resume reading paused partitions.
+
+        Args:
+            *partitions: The default is all assigned partitions.
+
+        Raises:
+            UsageError: A partition is not assigned to this consumer.
+        """
         for state in self._states(partitions):
             state.paused = False
         self._open_fetcher().changed()
 
     def paused(self) -> frozenset[TopicPartition]:
-        """Partitions that pause."""
+        """Return the paused partitions."""
         return frozenset(tp for tp, state in self._open_fetcher().state.partitions.items() if state.paused)
 
     def high_watermark(self, partition: TopicPartition) -> int:
-        """The end of the partition as the last fetch saw it; -1 = none has."""
+        """Get a partition's cached high watermark, without sending a request.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The high watermark in the latest fetch response, or -1 before the first response.
+
+        Raises:
+            UsageError: A partition is not assigned to this consumer.
+        """
         return self._state(partition).high_watermark
 
     async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
-        """The first offset of each partition."""
+        """Look up the first available offsets.
+
+        Args:
+            partitions: Any partitions, assigned or not.
+
+        Returns:
+            The log start offset of each partition.
+
+        Raises:
+            FlyqError: A topic or partition does not exist, or its leader did not respond in time.
+        """
         return await self._offsets(dict.fromkeys(partitions, AT_EARLIEST))
 
     async def end_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
-        """The offset behind the last record of each partition that may be read."""
+        """Look up the end offsets.
+
+        Args:
+            partitions: Any partitions, assigned or not.
+
+        Returns:
+            The high watermark of each partition: the offset after its last readable record.
+
+        Raises:
+            FlyqError: A topic or partition does not exist, or its leader did not respond in time.
+        """
         return await self._offsets(dict.fromkeys(partitions, AT_LATEST))
 
     async def offsets_for_times(
         self, times: Mapping[TopicPartition, int]
     ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
-        """The first record of each partition that is not older than the time (ms since 1970); None = there is none."""
+        """Look up offsets by timestamp.
+
+        Args:
+            times: A timestamp for each partition, in milliseconds since the Unix epoch.
+
+        Returns:
+            For each partition, the first record at or after the timestamp, or None if there is none.
+
+        Raises:
+            UsageError: A timestamp is not a non-negative integer.
+            FlyqError: A topic or partition does not exist, or its leader did not respond in time.
+        """
         if any(type(at) is not int or at < 0 for at in times.values()):
             raise UsageError("a time is milliseconds since 1970")
         found = await list_offsets(self._cluster, times)
@@ -222,9 +338,13 @@ class Consumer(Groupless):
         }
 
     def skip_corrupt(self) -> dict[TopicPartition, int]:
-        """After `CorruptBatch`, `UnsupportedCodec` or `CorruptLog`: go on behind the damage of each partition that met
-        some. Returns where. What a broker's disk has damaged is passed to where its log can be read again, which may
-        leave out good records between."""
+        """Skip the data that caused `CorruptBatch`, `UnsupportedCodec` or `CorruptLog`.
+
+        After `CorruptLog`, reading resumes where the broker can read its log again, which may skip intact records.
+
+        Returns:
+            The new position of each affected partition.
+        """
         fetcher = self._open_fetcher()
         skipped: dict[TopicPartition, int] = {}
         for tp, state in fetcher.state.partitions.items():
@@ -240,7 +360,7 @@ class Consumer(Groupless):
     # -- records ------------------------------------------------------------------------------------------
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
-        """Records as they come, for ever; ends when the consumer is closed. Raises as `getmany`."""
+        """Iterate over records until the consumer is closed. Raises the same errors as `getmany`."""
         return self._iterate()
 
     async def _iterate(self) -> AsyncIterator[ConsumerRecord]:
@@ -260,7 +380,14 @@ class Consumer(Groupless):
                     break  # sought, paused, reset; or another call went on with the batch
 
     async def getone(self) -> ConsumerRecord:
-        """The next record; waits for one. Raises as `getmany`."""
+        """Wait for one record.
+
+        Returns:
+            The next record of any assigned partition.
+
+        Raises:
+            FlyqError: See `getmany`.
+        """
         self._begin_call()
         while True:
             chunk = await self._next_chunk(None)
@@ -270,9 +397,21 @@ class Consumer(Groupless):
     async def getmany(
         self, *, timeout_ms: int = 0, max_records: int | None = None
     ) -> dict[TopicPartition, list[ConsumerRecord]]:
-        """Records that are there, at most `max_records` (default `max_poll_records`); waits up to `timeout_ms` for
-        the first. Empty when there are none: never an error. Raises `CorruptBatch` (see `skip_corrupt`),
-        `OffsetOutOfRange`, `UnknownTopic` and other errors that no retry can help, `ClientClosed`."""
+        """Read the available records. A cancelled call consumes nothing.
+
+        Args:
+            timeout_ms: How long to wait for the first record, in milliseconds.
+            max_records: The maximum number of records. The default is `max_poll_records`.
+
+        Returns:
+            Records by partition. The dictionary is empty if none arrived in time, even if brokers are unreachable.
+
+        Raises:
+            CorruptBatch: The next batch is corrupt. See `skip_corrupt`.
+            OffsetOutOfRange: The position is not in the log and `auto_offset_reset` is `"none"`.
+            UsageError: An argument is out of range, or another call is already waiting for records.
+            FlyqError: Any other error that cannot be retried, such as `UnknownTopic`.
+        """
         limit = self.settings.max_poll_records if max_records is None else max_records
         if limit < 1 or timeout_ms < 0:
             raise UsageError("max_records is at least 1, timeout_ms at least 0")
@@ -284,9 +423,18 @@ class Consumer(Groupless):
     async def batches(
         self, *, max_records: int | None = None, timeout_ms: int | None = None
     ) -> AsyncIterator[ConsumerBatch]:
-        """Lists of records, for ever: as soon as `max_records` are there (default `max_poll_records`), or
-        `timeout_ms` after the first of them came (None = whatever is there). Never an empty one. Raises as
-        `getmany`; ends when the consumer is closed."""
+        """Iterate over batches of records until the consumer is closed.
+
+        Args:
+            max_records: The maximum number of records in a batch. The default is `max_poll_records`.
+            timeout_ms: How long a batch may wait to fill after its first record, in milliseconds. None does not wait.
+
+        Yields:
+            Batches of at least one record.
+
+        Raises:
+            FlyqError: See `getmany`.
+        """
         limit = self.settings.max_poll_records if max_records is None else max_records
         if limit < 1 or (timeout_ms is not None and timeout_ms < 0):
             raise UsageError("max_records is at least 1, timeout_ms at least 0")
@@ -303,19 +451,53 @@ class Consumer(Groupless):
                 yield self._batch(records)
 
     async def backwards(self, count: int, *partitions: TopicPartition) -> AsyncIterator[ConsumerRecord]:
-        """The last `count` records of these partitions (none = all that are assigned), newest first: within a
-        partition by offset, between them by timestamp. Positions do not move."""
+        """Iterate over the latest records, newest first, without changing positions.
+
+        Args:
+            count: The maximum number of records in total.
+            *partitions: The default is all assigned partitions.
+
+        Yields:
+            Records ordered by offset within a partition and by timestamp across partitions.
+
+        Raises:
+            UsageError: `count` is not a non-negative integer.
+            FlyqError: A partition cannot be read.
+        """
         if type(count) is not int or count < 0:
             raise UsageError(f"a count is a number from 0 on, not {count!r}")
         tps = partitions or tuple(self._open_fetcher().state.partitions)
         async for record in read_backwards(self._cluster, self.settings, tps, count):
             yield record
 
+    async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
+        """Raise `UsageError`: this method requires a `group_id`. See `GroupConsumer.commit`."""
+        raise _group_required("commit")
+
+    async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:
+        """Raise `UsageError`: this method requires a `group_id`. See `GroupConsumer.committed`."""
+        raise _group_required("committed")
+
+    async def run(
+        self,
+        handler: Handler,
+        *,
+        concurrency: int = 64,
+        ordering: str = "key",
+        retry: Retry | None = None,
+        dead_letter_topic: str | None = None,
+        shutdown_timeout_ms: int = 5_000,
+        handle_sigterm: bool = True,
+        executor: Executor | None = None,
+    ) -> None:
+        """Raise `UsageError`: this method requires a `group_id`. See `GroupConsumer.run`."""
+        raise _group_required("run")
+
     def _begin_call(self) -> None:
-        """Records are asked for: those before are done."""
+        """Subclass hook: the application is polling, so the previous records count as processed."""
 
     def _hand_out(self, found: _Records) -> _Records:
-        """What of this goes to the user now."""
+        """Subclass hook: select the records that may be returned to the application."""
         return found
 
     def _batch(self, found: _Records) -> ConsumerBatch:
@@ -434,7 +616,7 @@ class Consumer(Groupless):
         return Chunk(state, records, header.next_offset)
 
     def _check_turn(self) -> None:
-        """Raise what the user has to know before he gets more records."""
+        """Subclass hook: raise any error that must be reported before more records are returned."""
 
     # -- small help ---------------------------------------------------------------------------------------
 
@@ -487,8 +669,14 @@ class Consumer(Groupless):
             self._open_fetcher()
 
     async def lag(self) -> dict[TopicPartition, Lag]:
-        """How far each partition's end is from where this consumer stands: in records, and in seconds (how long the
-        next record has been waiting; 0 at the end)."""
+        """Measure how far the consumer's positions are behind the high watermarks.
+
+        Returns:
+            The lag of each assigned partition that has a position.
+
+        Raises:
+            FlyqError: A topic or partition does not exist, or its leader did not respond in time.
+        """
         states = self._open_fetcher().state.partitions.values()
         return await lag_of(self._cluster, {state.tp: state.position for state in states if state.position >= 0})
 
@@ -496,3 +684,7 @@ class Consumer(Groupless):
         found = await list_offsets(self._cluster, at)
         first_error(found)
         return {tp: result.offset for tp, result in found.items() if not isinstance(result, FlyqError)}
+
+
+def _group_required(method: str) -> UsageError:
+    return UsageError(f"{method}() requires a consumer group; pass group_id to client.consumer()")

@@ -1,4 +1,4 @@
-"""How far readers are behind: in records, and in the time that the next record has been waiting."""
+"""Consumer lag in records and seconds."""
 
 from __future__ import annotations
 
@@ -16,8 +16,14 @@ LAG_TIMEOUT = 30.0
 
 
 class Lag(msgspec.Struct, frozen=True):
-    """Of one partition. `records` counts offsets (a compacted log has fewer records); `seconds` since the timestamp of
-    the record at the position, 0 at the end, None where it cannot be read."""
+    """The consumer lag of one partition.
+
+    Attributes:
+        records: The number of unread offsets. A compacted log may hold fewer records.
+        seconds: The age of the next unread record: 0 at the end of the log, None if the record cannot be read.
+        position: The offset of the next record to read.
+        end: The high watermark.
+    """
 
     records: int
     seconds: float | None

@@ -1,8 +1,6 @@
-"""A consumer with a group: a member that shares a subscription's partitions with others, or one that reads partitions
-of its own choice and keeps its offsets in the group.
+"""A consumer that commits offsets to a group, either as a member or with manually assigned partitions.
 
-Whoever asks for records says with that call that the ones before are done. Before each record is handed out the
-membership is asked whether its partition still is this consumer's (O3).
+Polling marks the previous records as processed. Partition ownership is checked before each record is returned (O3).
 """
 
 from __future__ import annotations
@@ -16,7 +14,6 @@ from typing import Any
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.consumer.groupless import Handler
 from flyq.client.consumer.partition_state import Reset
 from flyq.client.consumer.pending_records import Chunk, Gathered
 from flyq.client.group.assignment import AssignedPartition
@@ -25,7 +22,7 @@ from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.offsets import as_offset, fetch_committed
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
-from flyq.client.records import ConsumerBatch, ConsumerRecord, OffsetAndMetadata, Offsets
+from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import ClientClosed, UsageError
@@ -38,7 +35,12 @@ _Records = dict[TopicPartition, list[ConsumerRecord]]
 
 
 class GroupConsumer(Consumer):
-    """Made by `client.consumer(..., group_id=...)`."""
+    """A consumer that commits its offsets to a group. Create one with `client.consumer(..., group_id=...)`.
+
+    Given topics, it joins the group and shares their partitions with the other members. Given partitions, it reads them
+    without joining. A record counts as processed when the application asks for more records, calls `commit()`, or
+    leaves the context manager without an exception.
+    """
 
     def __init__(
         self,
@@ -102,8 +104,10 @@ class GroupConsumer(Consumer):
             raise
 
     async def aclose(self) -> None:
-        """Commit what is done, give the partitions back, leave the group and stop, within `close_timeout_ms`. Records
-        in hand are not done: the end of an `async with` block that was left without an exception says that they are."""
+        """Auto-commit processed records, leave the group and close, within `close_timeout_ms`.
+
+        Unlike a normal exit from the context manager, this does not mark the last returned records as processed.
+        """
         self._cluster.check_loop()
         if self._closing is None:
             self._closing = self._loop.create_task(self._close(), name="flyq-close-consumer")
@@ -127,13 +131,29 @@ class GroupConsumer(Consumer):
     # -- assignment and positions -------------------------------------------------------------------------
 
     async def subscribe(self, *topics: str) -> None:
-        """Share the partitions of these topics from now on, instead of those before. For members."""
+        """Replace the member's subscription.
+
+        Args:
+            *topics: The topic names.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            UsageError: The consumer was created without topics, so it is not a group member.
+        """
         self._open_fetcher()
         await self._life.subscribe(topics)
         self._topics = topics
 
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
-        """Read these partitions, without sharing them, from where the group stands. Not for members."""
+        """Replace the manual assignment.
+
+        Args:
+            partitions: The partitions to read. New ones start at the group's committed offsets.
+
+        Raises:
+            UsageError: The consumer is a group member.
+            FlyqError: See `Consumer.assign`.
+        """
         if self._life.membership is not None:
             raise UsageError("a member's partitions are given by its group; a consumer without topics can assign")
         await super().assign(partitions)
@@ -147,7 +167,15 @@ class GroupConsumer(Consumer):
         await self._resolved(wanted)
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
-        """Go on at `offset`; the group goes on there, too, with the next commit. Raises as `Consumer.seek`."""
+        """Set the position of a partition. The next commit stores it for the group.
+
+        Args:
+            partition: An assigned partition.
+            offset: The next offset to read.
+
+        Raises:
+            UsageError: The partition is not assigned, or the offset is not a non-negative integer.
+        """
         super().seek(partition, offset)
         self._moved(partition)
 
@@ -177,11 +205,18 @@ class GroupConsumer(Consumer):
     # -- offsets ------------------------------------------------------------------------------------------
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
-        """Commit these offsets (of the next record to read), or everything that was handed out until now: this call
-        says that it is done. Raises `CommitFailed` when a partition is not this consumer's any more, `OffsetConflict`
-        (without membership) when somebody else has committed, `RequestTimedOut` when nobody knows; the other partitions
-        are committed all the same. Offsets that are given are looked at first: `UsageError`, and `OffsetOutOfRange`
-        when one is past its partition's end; nothing is committed then."""
+        """Commit offsets. If the commit fails for one partition, the others are still committed.
+
+        Args:
+            offsets: The next offset to read in each partition. The default commits all records returned so far.
+
+        Raises:
+            CommitFailed: A partition is no longer assigned to this consumer.
+            OffsetConflict: Another consumer committed to a manually assigned partition.
+            RequestTimedOut: The outcome is unknown.
+            OffsetOutOfRange: An offset is past the end of its partition. Nothing was committed.
+            UsageError: An offset or its metadata is invalid. Nothing was committed.
+        """
         self._cluster.check_loop()
         life = self._life
         wanted: dict[AssignedPartition, OffsetAndMetadata] = {}
@@ -210,8 +245,19 @@ class GroupConsumer(Consumer):
         refuse_lost(lost)
 
     async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:
-        """What the group has committed for these partitions (none = those of this consumer), whoever did it; None =
-        nothing. As it is after the call began. After `OffsetConflict`: the next commit replaces that."""
+        """Fetch the group's committed offsets, including every commit acknowledged before this call.
+
+        After an `OffsetConflict`, calling this lets the next commit overwrite the returned offsets.
+
+        Args:
+            *partitions: The default is all assigned partitions.
+
+        Returns:
+            The committed offset of each partition, or None if it has none.
+
+        Raises:
+            FlyqError: A topic or partition does not exist, or the coordinator did not respond in time.
+        """
         wanted = await self._topic_ids(partitions or self.assignment)
         keys = {tp: (topic_id, tp.partition) for tp, topic_id in wanted.items()}
         found = await fetch_committed(self._cluster, self.group.group_id, keys.values())
@@ -293,7 +339,7 @@ class GroupConsumer(Consumer):
         return self._still_mine(found.records)
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
-        """Records as they come, for ever; each is done when the next one is asked for. Raises as `getmany`."""
+        """Iterate over records until closed. Each record counts as processed when the next is requested."""
         return self._iterate()
 
     async def _iterate(self) -> AsyncIterator[ConsumerRecord]:

@@ -21,14 +21,13 @@ from typing import NamedTuple
 
 from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.consumer.groupless import Handler
 from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.dead_letters import DeadLetters
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
-from flyq.client.records import ConsumerRecord
+from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
 from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
 

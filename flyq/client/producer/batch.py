@@ -1,7 +1,4 @@
-"""Records of one partition that travel together, and the handle on the outcome of each.
-
-There is one state per batch, none per record: a `Delivery` is a batch and an index.
-"""
+"""Producer batches and delivery results. State is kept per batch: a `Delivery` is only a batch and an index."""
 
 from __future__ import annotations
 
@@ -181,32 +178,52 @@ class Batch:
 
 
 class Delivery(msgspec.Struct, gc=False):
-    """The outcome of one record: await it, as often as wanted and from as many tasks. Giving up waiting does not
-    take the record back."""
+    """The pending result of a send. Await it to get the `RecordMetadata` or raise the delivery error.
+
+    It can be awaited repeatedly and by several tasks. Cancelling a wait does not cancel the send.
+    """
 
     _batch: Batch
     _index: int
 
     @property
     def done(self) -> bool:
-        """The outcome is known."""
+        """Whether the delivery has succeeded or failed."""
         return self._batch.done
 
     def result(self) -> RecordMetadata:
-        """The outcome of a delivery that is done. Raises what it failed with, `asyncio.InvalidStateError` before."""
+        """Get the result of a completed delivery.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            FlyqError: The delivery failed.
+            asyncio.InvalidStateError: The delivery has not completed.
+        """
         if not self._batch.done:
             raise asyncio.InvalidStateError("the delivery is not done")
         return self._batch.metadata(self._index)
 
     def exception(self) -> FlyqError | None:
-        """Why the record was not delivered, or None. Raises `asyncio.InvalidStateError` before it is done."""
+        """Get the error of a completed delivery.
+
+        Returns:
+            The error, or None if the delivery succeeded.
+
+        Raises:
+            asyncio.InvalidStateError: The delivery has not completed.
+        """
         if not self._batch.done:
             raise asyncio.InvalidStateError("the delivery is not done")
         return self._batch.failure(self._index)
 
     def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
-        """Call `callback(self)` in the event loop once the outcome is known, at once when it is. What it raises later
-        is logged."""
+        """Call a function when the delivery completes, or immediately if it already has.
+
+        Args:
+            callback: Called with this delivery in the event loop. Exceptions from a deferred call are logged.
+        """
         if self._batch.done:
             callback(self)
         else:

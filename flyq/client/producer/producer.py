@@ -1,7 +1,6 @@
-"""The producer: user's calls on one side, an `Accumulator` in the middle, requests to leaders on the other.
+"""The producer API. Records are batched by an `Accumulator` and sent to partition leaders by a `Sender`.
 
-Everything that is sent is sent by `_pump`, a plain function that runs when the accumulator says so; answers come
-back through callbacks. There is no task per record, batch or request.
+Sending and response handling run in callbacks: there is no task per record, batch or request.
 """
 
 from __future__ import annotations
@@ -51,8 +50,10 @@ _REFUSALS = (RecordTooLarge, UsageError)
 
 
 class Producer:
-    """Made by `client.producer(...)`; an async context manager. Its methods may be called from many tasks of one
-    event loop. Records of a partition are written in the order of the calls."""
+    """Writes records to topics. Create one with `client.producer()` and use it as a context manager.
+
+    A producer may be shared by concurrent callers. Records of a partition are written in call order.
+    """
 
     def __init__(self, cluster: Cluster, settings: ProducerSettings, *, clock: Clock | None = None) -> None:
         self.settings = settings
@@ -104,8 +105,23 @@ class Producer:
         partition: int | None = None,
         timestamp: int | None = None,
     ) -> Delivery:
-        """Take a record without waiting. Raises `BufferFull` when there is no room, `InvalidRecord`,
-        `RecordTooLarge`, `UsageError`, `ClientClosed`; a later failure is the delivery's."""
+        """Enqueue a record without waiting for buffer space.
+
+        Args:
+            topic: The topic name.
+            value: The value, or None for a tombstone.
+            key: The key, from which the partitioner chooses the partition.
+            headers: `(name, value)` pairs. The list may be reused once the call returns.
+            partition: A partition number that overrides the partitioner.
+            timestamp: Milliseconds since the Unix epoch. The default is the current time.
+
+        Returns:
+            The record's `Delivery`, which reports any later failure.
+
+        Raises:
+            BufferFull: The buffer has no space for the record.
+            FlyqError: See `send`.
+        """
         if not self._owner.verified and not self._closing:
             self._owner.check()
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
@@ -173,8 +189,25 @@ class Producer:
         partition: int | None = None,
         timestamp: int | None = None,
     ) -> Delivery:
-        """Take a record, waiting for nothing but room in the buffer, first come, first served. Raises as
-        `send_nowait` but for `BufferFull`. A cancelled call has not taken the record."""
+        """Enqueue a record. If the buffer is full, callers wait in FIFO order. A cancelled call enqueues nothing.
+
+        Args:
+            topic: The topic name.
+            value: The value, or None for a tombstone.
+            key: The key, from which the partitioner chooses the partition.
+            headers: `(name, value)` pairs. The list may be reused once the call returns.
+            partition: A partition number that overrides the partitioner.
+            timestamp: Milliseconds since the Unix epoch. The default is the current time.
+
+        Returns:
+            The record's `Delivery`. It reports later failures, including those found once topic metadata arrives.
+
+        Raises:
+            InvalidRecord: The key, value, headers or timestamp is invalid.
+            RecordTooLarge: The record exceeds a limit of the topic or the producer.
+            UsageError: The partition does not exist.
+            ClientClosed: The producer is closed.
+        """
         if self._breath.owed:
             await self._breath.pay()
         if self._waiting:
@@ -210,8 +243,24 @@ class Producer:
         partition: int | None = None,
         timestamp: int | None = None,
     ) -> RecordMetadata:
-        """Send a record and wait for its acknowledgement. Raises what the delivery fails with. A cancelled call
-        may have sent the record."""
+        """Send a record and wait for its acknowledgement. A cancelled call may still deliver the record.
+
+        Args:
+            topic: The topic name.
+            value: The value, or None for a tombstone.
+            key: The key, from which the partitioner chooses the partition.
+            headers: `(name, value)` pairs. The list may be reused once the call returns.
+            partition: A partition number that overrides the partitioner.
+            timestamp: Milliseconds since the Unix epoch. The default is the current time.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            DeliveryTimeout: No acknowledgement arrived within `delivery_timeout_ms`.
+            DeliveryUnknown: The record may have been written and cannot be retried safely.
+            FlyqError: The broker rejected the record, or `send` failed.
+        """
         if self._waiting:
             await self.room(record_size(key, value, headers) + EMPTY_SIZE)
         rechecked = False
@@ -240,10 +289,22 @@ class Producer:
         *,
         partition: int | None = None,
     ) -> SendResults:
-        """Send a whole list and wait for the outcome: for each record, in order, its metadata or the error that it
-        met; one bad record does not stop the others. Records are values, (key, value) pairs or `Message`s.
-        Nothing lingers. Raises `UnknownTopic` and such for the whole list before anything is sent; when the producer is
-        closed meanwhile, what it had not taken has `ClientClosed`. A cancelled call may have sent some."""
+        """Send records without lingering and wait for all results. A cancelled call may still deliver some of them.
+
+        Args:
+            topic: The topic name.
+            records: Values, `(key, value)` or `(key, value, headers)` tuples, or `Message` objects.
+            partition: A partition number that overrides the partitioner.
+
+        Returns:
+            Each record's metadata or error, in input order. An invalid record does not stop the others. If the
+            producer closes during the call, records not yet enqueued have the result `ClientClosed`.
+
+        Raises:
+            UnknownTopic: The topic does not exist. Nothing was sent.
+            UsageError: The partition does not exist. Nothing was sent.
+            ClientClosed: The producer is closed.
+        """
         if not isinstance(records, (list, tuple)):
             records = list(records)
         if self._closing:
@@ -372,7 +433,14 @@ class Producer:
     # -- room, flush, close -------------------------------------------------------------------------------
 
     async def room(self, size: int = 1) -> None:
-        """Wait until the buffer has room for `size` bytes; first come, first served. Raises `ClientClosed`."""
+        """Wait for buffer space, in FIFO order with other callers.
+
+        Args:
+            size: The space needed, in bytes. Values above `buffer_memory` wait for an empty buffer.
+
+        Raises:
+            ClientClosed: The producer is closed.
+        """
         if self._closing:
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
@@ -402,8 +470,14 @@ class Producer:
                 future.set_result(None)
 
     async def flush(self, timeout_ms: int | None = None) -> None:
-        """Wait until all that was taken before is delivered or has failed. Raises `DeliveryTimeout` when that takes
-        longer than `timeout_ms`; everything goes on being delivered then."""
+        """Wait until every record enqueued so far is acknowledged or has failed. Failures are not raised here.
+
+        Args:
+            timeout_ms: The maximum wait in milliseconds, or None for no limit.
+
+        Raises:
+            DeliveryTimeout: The timeout expired. Delivery continues in the background.
+        """
         if not self._has_ended:
             check_loop(self._loop)
         try:
@@ -422,9 +496,13 @@ class Producer:
             ) from None
 
     async def aclose(self, timeout_ms: int | None = None) -> None:
-        """Deliver what was taken and close, within `timeout_ms` (default: the client's `close_timeout_ms`). What is
-        not acknowledged by then fails with `ClientClosed`, and so does everything that still waits for room. Whoever
-        calls again waits for the same end; a cancelled call does not keep it from going on."""
+        """Flush and close the producer. Repeated calls wait for the same shutdown, and cancellation does not stop it.
+
+        Calls waiting for buffer space, and records still unacknowledged at the timeout, fail with `ClientClosed`.
+
+        Args:
+            timeout_ms: The maximum wait in milliseconds. The default is the client's `close_timeout_ms`.
+        """
         if self._has_ended:
             return
         check_loop(self._loop)
@@ -455,7 +533,7 @@ class Producer:
 
     @property
     def is_closed(self) -> bool:
-        """Nothing can be sent any more."""
+        """Whether the producer is closing or closed."""
         return self._closing
 
     @property
@@ -465,7 +543,7 @@ class Producer:
 
     @property
     def buffered_bytes(self) -> int:
-        """What waits to be delivered."""
+        """The size in bytes of the records that await delivery."""
         return self._machine.buffered
 
     # -- topics -------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""What `send_many` gives back: the outcome of each record, made when somebody looks at it."""
+"""The result of `send_many`. Per-record results are created on first access."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ Part: TypeAlias = tuple[Sequence[int], list[Span] | FlyqError]
 
 
 class SendResults(Sequence[SendResult]):
-    """For each record, in order, its `RecordMetadata` or the error that it met; equal to a list of the same. The
-    batches that it stands for are done."""
+    """The `RecordMetadata` or error of each record given to `send_many`, in order. Compares equal to a list of them."""
 
     __slots__ = ("_all", "_count", "_parts")
 
@@ -27,7 +26,7 @@ class SendResults(Sequence[SendResult]):
 
     @property
     def first_error(self) -> FlyqError | None:
-        """What the first record met that was not acknowledged; None = all were. It looks at no record that was."""
+        """The error of the first failed record, or None if all succeeded. This is faster than iterating."""
         failed = [(places[0], outcome) for places, outcome in self._parts if isinstance(outcome, FlyqError)]
         for places, outcome in self._parts:
             if isinstance(outcome, list):
