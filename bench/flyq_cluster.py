@@ -22,9 +22,9 @@ from flyq.app.new_cluster import make_plan, write_cluster
 from flyq.client.api import connect
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, TopicExists
+from flyq.model.messages.core import MetadataRequest, MetadataResponse
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages.core import MetadataRequest, MetadataResponse
 
 _START_SECONDS = 60.0
 _PAUSE = 0.02

@@ -21,11 +21,11 @@ from bench.secure_broker import Target, target
 from flyq.client.cluster.login import Login
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MAX_CONNECTIONS, MAX_PAYLOAD, MIB
+from flyq.model.messages.core import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import Kind, pack_frame
-from flyq.protocol.messages.core import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
 from flyq.security.tls.port_tls import client_tls
 
 GREEDY = "greedy"

@@ -24,7 +24,7 @@ from bench.stats import percentile
 from flyq.cli.common.runtime import loop_factory
 from flyq.client.api import Client, connect
 from flyq.model.errors import FlyqError
-from flyq.protocol.messages.index import OFFSETS_AND_TIMES, IndexInfo
+from flyq.model.messages.index import OFFSETS_AND_TIMES, IndexInfo
 
 TOPIC = "orders"
 RECORDS = 1_000

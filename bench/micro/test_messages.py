@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -17,6 +16,7 @@ from flyq.protocol.messages.core import (
     ProduceResponse,
     ProduceResult,
 )
+from flyq.protocol.codec import decode_message, encode_message
 
 MESSAGES = (
     ProduceRequest([ProducePartition(7, 0, 16_384, 1)], -1, 30_000),

@@ -16,13 +16,7 @@ from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.cli.common.runtime import loop_factory
 from flyq.client.api import connect
 from flyq.host.filesystem import Buffer
-from flyq.net.server import ServerConnection
-from flyq.protocol import apis
-from flyq.protocol.apis import Api
-from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
-from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.frame import Kind, pack_frame
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     ApiVersionsRequest,
     FetchPartition,
     FetchRequest,
@@ -32,6 +26,12 @@ from flyq.protocol.messages.core import (
     ProduceRequest,
     ProduceResponse,
 )
+from flyq.net.server import ServerConnection
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
+from flyq.protocol.codec import decode_message, encode_message
+from flyq.protocol.frame import Kind, pack_frame
 from flyq.protocol.request import Peer
 from flyq.records.reader import read_records
 

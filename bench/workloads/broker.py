@@ -25,11 +25,11 @@ from bench.workloads.cpu import raw_producer
 from bench.workloads.produce import check_count
 from bench.workloads.topics import DURABILITY_POLICIES, new_topic
 from flyq.client.api import connect
+from flyq.model.messages.core import ProducePartition, ProduceRequest
 from flyq.net.client import UPGRADE_PATH, UPGRADE_PROTOCOL
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages.core import ProducePartition, ProduceRequest
 from flyq.records.builder import encode_batch
 
 SHAPES = (Shape("16KiB", 1016, 16), Shape("1MiB", 1024, 1000))

@@ -22,9 +22,7 @@ from bench.rows import Figure, Key
 from bench.runner import Case, Provider
 from bench.workloads.topics import DURABILITY_POLICIES, new_topic
 from flyq.client.api import connect
-from flyq.net.client import ClientConnection
-from flyq.protocol import apis
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     Message,
     MetadataRequest,
     MetadataResponse,
@@ -32,6 +30,8 @@ from flyq.protocol.messages.core import (
     ProduceRequest,
     ProduceResponse,
 )
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
 from flyq.records.builder import encode_batch
 
 ROLES = ("leader", "follower")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MIB
-from flyq.protocol.messages.broker import CertificateInfo
+from flyq.model.messages.broker import CertificateInfo
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings

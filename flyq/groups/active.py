@@ -16,7 +16,7 @@ from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKe
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
-from flyq.protocol.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
+from flyq.model.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
 
 GATHER_SECONDS = 0.05
 """Changes of members are gathered for so long before the target is computed anew."""

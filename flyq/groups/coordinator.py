@@ -29,8 +29,8 @@ from flyq.model.errors import (
     NotReady,
     UnknownMember,
 )
+from flyq.model.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.names import check_topic_name
-from flyq.protocol.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
 
 MOST_JOINING = 10_000
 """Members of all groups that metadata does not show yet."""

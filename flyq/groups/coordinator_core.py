@@ -24,7 +24,7 @@ from flyq.metadata.image.group_delta import GroupsDelta
 from flyq.metadata.image.group_image import GroupState, MemberState
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedMember, FlyqError, LeaseExpired, NotCoordinator
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 Id = tuple[bytes, bytes]
 """(group, member)"""

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeAlias
 
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetMember
 from flyq.metadata.image.group_image import MemberState, PartitionKey
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 NEW_COORDINATOR_SECONDS = 1.5
 """A new coordinator waits so much longer than a session: the one before may have answered until it was fenced."""

@@ -9,7 +9,7 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
-from flyq.protocol.messages.core import ErrorResponse, Message
+from flyq.model.messages.core import ErrorResponse, Message
 
 M = TypeVar("M", bound=Message)
 

@@ -10,9 +10,9 @@ import msgspec
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
+from flyq.model.messages.core import Message
 from flyq.model.security import ANONYMOUS, Operation, Session
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.core import Message
 
 
 class Peer(msgspec.Struct):

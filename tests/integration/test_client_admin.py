@@ -11,8 +11,8 @@ import flyq
 from flyq.client.api import Client
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
+from flyq.model.messages import cluster as c
 from flyq.protocol import apis
-from flyq.protocol.messages import cluster as c
 from tests.support.fake_broker import HANG, FakeBroker
 
 

@@ -20,9 +20,9 @@ from flyq.client.api import Client
 from flyq.client.producer.batch import Delivery
 from flyq.model import errors as e
 from flyq.model.errors import FlyqError
+from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages import core as m
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events
 from tests.support.fake_cluster import FakeCluster, is_unknown
 from tests.support.seed import FIRST

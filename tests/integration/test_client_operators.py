@@ -16,8 +16,8 @@ from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MIB
+from flyq.model.messages import offset as o
 from flyq.protocol import apis
-from flyq.protocol.messages import offset as o
 from flyq.records.builder import build_batch, hole_batch
 from flyq.records.message import Message
 from tests.support.fake_broker import HANG, FakeBroker, FakeLog

@@ -20,9 +20,9 @@ from flyq.client.api import Client
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import InvalidConfig, MalformedFrame, UnknownIndex, UnknownPartition, UsageError
 from flyq.model.index_fields import index_fields
+from flyq.model.messages.lookup import LookupPartition, LookupRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages.lookup import LookupPartition, LookupRequest
 from flyq.secondary.description import FieldDescription
 from flyq.secondary.offline import find_files
 

@@ -16,9 +16,9 @@ from flyq.client.producer.batch import Delivery
 from flyq.client.producer.producer import Producer
 from flyq.model import errors as e
 from flyq.model.errors import FlyqError
+from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages import core as m
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, FakeBroker
 from tests.support.seed import SEED
 from tests.support.timeouts import LONG_SECONDS

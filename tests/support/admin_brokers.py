@@ -22,8 +22,8 @@ from flyq.gateway.app import Gateway
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.model.errors import NotAvailable, NotLeader, UnknownBroker
 from flyq.model.ids import PartitionId
+from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.net.registry import ConnectionRegistry
-from flyq.protocol.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.telemetry.metrics import Metrics
 from tests.support.metadata_cluster import MetadataCluster
 

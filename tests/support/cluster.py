@@ -30,9 +30,9 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
+from flyq.model.messages.core import MetadataRequest, MetadataResponse, PartitionInfo
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages.core import MetadataRequest, MetadataResponse, PartitionInfo
 from flyq.security.tls.port_tls import client_tls
 from tests.support.commands import environment
 from tests.support.warm_process import SHIM, WarmProcess

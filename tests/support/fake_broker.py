@@ -15,15 +15,15 @@ from flyq.client.events import StateEvent
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, NotLeader, OffsetOutOfRange, TopicExists, UnknownTopic, UnknownTopicId
 from flyq.model.limits import MIB
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
+from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.net.listen import close_port
 from flyq.protocol import apis
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_fields
 from flyq.protocol.frame import Kind, pack_frame
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
-from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.records.header import BatchHeader, iter_headers, stamp
 from flyq.records.reader import read_records
 from flyq.storage.producers.sequence_check import NEW, judge

@@ -28,10 +28,10 @@ from flyq.metadata.commands.group_commands import (
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator
+from flyq.model.messages import group as g
+from flyq.model.messages import offset as o
 from flyq.protocol import apis
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages import group as g
-from flyq.protocol.messages import offset as o
 from flyq.raft.interfaces import Applied
 from tests.support.fake_broker import Answer, FakeBroker, Watch
 from tests.support.metadata_cluster import MetadataCluster

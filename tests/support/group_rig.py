@@ -13,11 +13,11 @@ from flyq.host.filesystem import Buffer
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import NotReady, error_from_code
+from flyq.model.messages import core as m
+from flyq.model.messages import group as g
+from flyq.model.messages import offset as o
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import group as g
-from flyq.protocol.messages import offset as o
 from flyq.records.header import parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from flyq.model.errors import InvalidRequest, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
-from flyq.protocol.messages.cluster import DescribeRaftResponse, VoterInfo
+from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.raft.interfaces import Consensus
 from flyq.raft.machine_types import Role, TransferRequest
 

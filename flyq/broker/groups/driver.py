@@ -23,7 +23,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown, RequestTimedOut
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.raft.interfaces import Applied
 
 T = TypeVar("T")

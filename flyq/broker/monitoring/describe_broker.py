@@ -11,8 +11,8 @@ from flyq.broker.services.interfaces import Services
 from flyq.broker.settings import BrokerSettings
 from flyq.host import process
 from flyq.model.limits import MIB
+from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
 from flyq.net.registry import ConnectionRegistry
-from flyq.protocol.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
 from flyq.protocol.request import Reply, Request
 from flyq.telemetry.metrics import HistogramCell
 from flyq.version import __version__

@@ -16,7 +16,7 @@ from flyq.broker.groups.lag import GroupLag, Place
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.model.errors import FlyqError
-from flyq.protocol.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
+from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
 from flyq.protocol.request import Reply, Request
 from flyq.telemetry.metrics import Metrics
 

@@ -11,9 +11,9 @@ from typing import NamedTuple
 from flyq.metadata.image.delta import Delta, Moved, Placed, delta_between
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.metadata.image.records import Record
+from flyq.model.messages.history import EventInfo
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.history import EventInfo
 
 ADMIN, LEADERS, REPLICAS, TOPICS = "admin", "leaders", "replicas", "topics"
 DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
-from flyq.protocol.messages.history import SampleInfo
+from flyq.model.messages.history import SampleInfo
 from flyq.telemetry.metrics import Metrics
 
 Histogram = tuple[Sequence[float], Sequence[int]]

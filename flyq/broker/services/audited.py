@@ -10,13 +10,13 @@ import msgspec
 from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, error_from_code
+from flyq.model.messages.cluster import RecoverPartitionRequest
+from flyq.model.messages.core import TopicAlteration
+from flyq.model.messages.security import AlterAclsRequest, AlterQuotaRequest
 from flyq.model.names import group_text
 from flyq.model.security import ANONYMOUS, Acl
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.cluster import RecoverPartitionRequest
-from flyq.protocol.messages.core import TopicAlteration
-from flyq.protocol.messages.security import AlterAclsRequest, AlterQuotaRequest
 from flyq.protocol.request import Handler, Peer, Reply, Request
 
 NOTED: tuple[Api, ...] = (

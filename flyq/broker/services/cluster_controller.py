@@ -29,13 +29,13 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.ids import PartitionId
-from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.cluster import (
+from flyq.model.messages.cluster import (
     AlterConfigsRequest,
     Election,
     ElectionResult,
     RecoverPartitionRequest,
 )
+from flyq.protocol.codec import error_fields
 
 audit = logging.getLogger("flyq.audit")
 

@@ -29,10 +29,10 @@ from flyq.model.errors import (
     UnknownTopic,
 )
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
+from flyq.model.messages.core import NewTopic, TopicAlteration
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.model.registry import Registry
 from flyq.model.topic_config import strategies_of_partitions
-from flyq.protocol.messages.core import NewTopic, TopicAlteration
 from flyq.security.validation.validators import check_validator_names
 from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
 from flyq.storage.segment.index_strategy import INDEX_STRATEGIES

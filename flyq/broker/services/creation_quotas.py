@@ -10,11 +10,11 @@ from typing import Any, cast
 from flyq.broker.cluster.producer_owners import number_of
 from flyq.metadata.controller.cluster import next_epoch
 from flyq.metadata.image.image import MetadataImage
+from flyq.model.messages.core import AlterTopicsRequest, CreateTopicsRequest
+from flyq.model.messages.group import GroupHeartbeatRequest
+from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.core import AlterTopicsRequest, CreateTopicsRequest
-from flyq.protocol.messages.group import GroupHeartbeatRequest
-from flyq.protocol.messages.producer import NO_ID, InitProducerIdRequest
 from flyq.protocol.request import Handler, Reply, Request
 from flyq.security.quotas import Quotas
 

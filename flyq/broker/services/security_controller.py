@@ -27,6 +27,7 @@ from flyq.metadata.commands.security_commands import (
 )
 from flyq.metadata.controller.security import super_users
 from flyq.model.errors import InvalidRequest, NotAuthorized, UnknownToken
+from flyq.model.messages import security as s
 from flyq.model.nearest import did_you_mean
 from flyq.model.security import (
     LEAST_QUOTAS,
@@ -36,7 +37,6 @@ from flyq.model.security import (
     check_principal,
     user_principal,
 )
-from flyq.protocol.messages import security as s
 from flyq.security.authz.permissions import OPERATIONS
 
 ADDRESS = "address:"

@@ -16,11 +16,11 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import Led, ask_leaders, first_error, list_offsets
 from flyq.model.errors import FlyqError, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
 from flyq.model.nearest import did_you_mean
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
 
 _GRACE = 2.0
 """Seconds that the client waits longer than it lets the broker take."""

@@ -20,11 +20,11 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages import broker as b
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import core as m
 
 T = TypeVar("T")
 

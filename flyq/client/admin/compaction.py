@@ -13,9 +13,9 @@ from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, OutcomeUnknown, RequestTimedOut, error_from_code
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages import compaction as k
+from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
-from flyq.protocol.messages import compaction as k
-from flyq.protocol.messages.core import PartitionRef
 
 _FIRST_LOOK, _LONGEST_LOOK = 0.05, 1.0
 """Seconds between two looks at passes that are waited for."""

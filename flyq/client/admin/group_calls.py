@@ -10,8 +10,8 @@ from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.model.errors import FlyqError, NotAvailable, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
+from flyq.model.messages import offset as o
 from flyq.protocol import apis
-from flyq.protocol.messages import offset as o
 
 _GRACE = 2.0
 _OFFSETS_PER_ANSWER = 2_000

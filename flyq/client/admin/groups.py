@@ -22,9 +22,9 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
+from flyq.model.messages import offset as o
+from flyq.model.messages.core import MetadataRequest, MetadataResponse, Result, TopicInfo
 from flyq.protocol import apis
-from flyq.protocol.messages import offset as o
-from flyq.protocol.messages.core import MetadataRequest, MetadataResponse, Result, TopicInfo
 
 GroupName: TypeAlias = str | bytes
 EXPORT_FORMAT = 1

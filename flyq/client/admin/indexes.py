@@ -12,10 +12,10 @@ from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
+from flyq.model.messages import index as i
+from flyq.model.messages.cluster import PartitionDescription
+from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
-from flyq.protocol.messages import index as i
-from flyq.protocol.messages.cluster import PartitionDescription
-from flyq.protocol.messages.core import PartitionRef
 
 VERIFY_BYTES = 64 * MIB
 """Of log are read for one answer."""

@@ -9,9 +9,9 @@ from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages import core as m
+from flyq.model.messages.cluster import PartitionDescription
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.cluster import PartitionDescription
 
 _PER_REQUEST = min(1_000, MAX_PARTITIONS_PER_REQUEST)
 

@@ -12,9 +12,9 @@ from typing import Any
 
 from flyq.client.admin.cluster import ClusterAdmin
 from flyq.model.errors import FlyqError, UnknownToken, error_from_code
+from flyq.model.messages import security as s
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.messages import security as s
 from flyq.security.authn.scram import SALT_BYTES, make_credential
 from flyq.security.authn.tokens import ID_BYTES, SECRET_BYTES, secret_hash, token_text
 

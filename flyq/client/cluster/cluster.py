@@ -34,10 +34,10 @@ from flyq.model.errors import (
     UnknownTopic,
     UnsupportedVersion,
 )
+from flyq.model.messages.core import Message
 from flyq.model.names import check_topic_name
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.core import Message
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")

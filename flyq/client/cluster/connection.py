@@ -9,8 +9,8 @@ from typing import Protocol, TypeAlias
 from flyq.client.cluster.bootstrap import Address
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
+from flyq.model.messages.core import ApiVersionsResponse, Message
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.core import ApiVersionsResponse, Message
 
 
 class Connection(Protocol):

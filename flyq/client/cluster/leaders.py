@@ -13,14 +13,14 @@ from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, MetadataError, NotLeader, RequestTimedOut, UnknownPartition, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
-from flyq.protocol import apis
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     ListOffsetsRequest,
     ListOffsetsResponse,
     OffsetQuery,
     OffsetResult,
     PartitionResult,
 )
+from flyq.protocol import apis
 
 R = TypeVar("R", bound=PartitionResult)
 

@@ -12,9 +12,9 @@ from ssl import SSLContext
 
 from flyq.client.cluster.bootstrap import Address
 from flyq.model.errors import ConnectionLost, FlyqError, RequestTimedOut, UsageError
+from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.net.client import ClientConnection
 from flyq.protocol.apis import AUTHENTICATE
-from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.security.authn.scram import ScramClient
 from flyq.security.tls.port_tls import endpoint_binding
 

@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.ids import BrokerAddress
-from flyq.protocol.messages.core import MetadataResponse, TopicInfo
+from flyq.model.messages.core import MetadataResponse, TopicInfo
 
 _ERRORS_KEPT = 1000
 

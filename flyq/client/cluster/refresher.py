@@ -12,9 +12,9 @@ from flyq.client.cluster.metadata import MetadataCache
 from flyq.client.events import Notifier
 from flyq.model.errors import FlyqError, NotReady
 from flyq.model.limits import MAX_TOPICS_PER_REQUEST
+from flyq.model.messages.core import Message, MetadataRequest, MetadataResponse
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages.core import Message, MetadataRequest, MetadataResponse
 
 
 class Asked(Protocol):

@@ -17,8 +17,8 @@ from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, FlyqError, NotAvailable
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.protocol import apis
-from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.records.header import BatchHeader, iter_headers
 
 _FIRST_BYTES = 64 * KIB

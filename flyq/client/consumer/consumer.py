@@ -36,7 +36,7 @@ from flyq.model.errors import (
     UsageError,
 )
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
 
 _Records = dict[TopicPartition, list[ConsumerRecord]]
 

@@ -24,7 +24,7 @@ from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
-from flyq.protocol.messages.core import FetchPartition, FetchRequest, FetchResult
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResult
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3

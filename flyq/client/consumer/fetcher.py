@@ -33,8 +33,8 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.ids import TopicPartition
+from flyq.model.messages.core import FetchResponse, FetchResult, Message
 from flyq.protocol import apis
-from flyq.protocol.messages.core import FetchResponse, FetchResult, Message
 
 _NEVER = float("inf")
 _TELL_SECONDS = 1.0

@@ -22,8 +22,7 @@ from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
-from flyq.protocol import apis
-from flyq.protocol.messages.lookup import (
+from flyq.model.messages.lookup import (
     ALL_FOUND,
     FROM_EDGE,
     LookupPartition,
@@ -31,6 +30,7 @@ from flyq.protocol.messages.lookup import (
     LookupResponse,
     LookupResult,
 )
+from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
 _AT_ONCE = 8

@@ -16,8 +16,8 @@ from flyq.client.consumer.decode import check, to_records
 from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.protocol import apis
-from flyq.protocol.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.records.header import iter_headers
 
 _ANSWER_BYTES = 4 * MIB

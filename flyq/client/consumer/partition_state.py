@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
 from flyq.records.header import BatchHeader
 
 

@@ -21,7 +21,7 @@ from flyq.model.errors import (
     UsageError,
 )
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
 
 _LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is tried again
 

@@ -22,7 +22,7 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.limits import MAX_COMMIT_ENTRIES
-from flyq.protocol.messages.offset import OffsetCommitRequest, OffsetCommitResult
+from flyq.model.messages.offset import OffsetCommitRequest, OffsetCommitResult
 
 _GONE = (UnknownMember, FencedMember, StaleMemberEpoch, NotOwner)
 

@@ -23,7 +23,7 @@ from flyq.model.errors import (
     UnknownMember,
     error_from_code,
 )
-from flyq.protocol.messages.group import (
+from flyq.model.messages.group import (
     ASSIGNED,
     AWAITING_RELEASE,
     JOIN,

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeAlias
 
 from flyq.client.group.member import Adopted, Find, GroupMember, Lost, PartitionKey, Refused, Revoked, Send, State
 from flyq.model.errors import FlyqError, NotAuthorized
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 Serials: TypeAlias = Mapping[PartitionKey, int]
 """Partitions, and under which adoption."""

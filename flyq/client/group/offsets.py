@@ -19,9 +19,8 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_OFFSET_METADATA
-from flyq.protocol import apis
-from flyq.protocol.messages.core import PartitionRef
-from flyq.protocol.messages.offset import (
+from flyq.model.messages.core import PartitionRef
+from flyq.model.messages.offset import (
     CommittedPartition,
     OffsetCommitPartition,
     OffsetCommitRequest,
@@ -30,6 +29,7 @@ from flyq.protocol.messages.offset import (
     OffsetFetchRequest,
     OffsetFetchResponse,
 )
+from flyq.protocol import apis
 
 RETRY_SECONDS = 1.0
 """A commit without an answer is sent again after that, with the same epoch and seq (O1); after that ever later."""

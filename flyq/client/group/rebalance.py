@@ -26,9 +26,9 @@ from flyq.client.group.offsets import fetch_committed
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import AT_EARLIEST
-from flyq.protocol.messages.group import ASSIGNED, ASSIGNING
-from flyq.protocol.messages.offset import CommittedPartition
+from flyq.model.messages.core import AT_EARLIEST
+from flyq.model.messages.group import ASSIGNED, ASSIGNING
+from flyq.model.messages.offset import CommittedPartition
 
 _FETCH_SECONDS = 10.0
 

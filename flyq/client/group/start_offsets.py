@@ -21,8 +21,8 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, OffsetConflict
 from flyq.model.ids import START_MEMBER, TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
-from flyq.protocol.messages.core import AT_EARLIEST, AT_LATEST
-from flyq.protocol.messages.offset import CommittedPartition, OffsetCommitPartition, OffsetCommitRequest
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
+from flyq.model.messages.offset import CommittedPartition, OffsetCommitPartition, OffsetCommitRequest
 
 
 async def store_log_ends(

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.sequences import Identity, Sequencer
 from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
+from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol import apis
-from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 
 _clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
 

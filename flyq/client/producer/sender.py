@@ -34,8 +34,8 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages.core import Message, ProducePartition, ProduceRequest, ProduceResponse
 from flyq.protocol import apis
-from flyq.protocol.messages.core import Message, ProducePartition, ProduceRequest, ProduceResponse
 
 _GRACE = 1.0
 """Seconds that the client waits longer than it lets the broker wait."""

@@ -11,15 +11,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
+from flyq.model.messages import compaction as k
+from flyq.model.messages import core as m
+from flyq.model.messages import index as i
+from flyq.model.messages import log as lm
+from flyq.model.messages import offset as o
+from flyq.model.messages import security as s
+from flyq.model.messages.lookup import LookupResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 from flyq.protocol import apis
-from flyq.protocol.messages import compaction as k
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import index as i
-from flyq.protocol.messages import log as lm
-from flyq.protocol.messages import offset as o
-from flyq.protocol.messages import security as s
-from flyq.protocol.messages.lookup import LookupResult
 
 Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
 """An operation on a resource; a number is a topic's id."""

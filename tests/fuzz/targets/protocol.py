@@ -9,11 +9,11 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.broker.native.forwarding.codec import decode_forwarded, encode_forwarded
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError
+from flyq.model.messages.core import MetadataRequest
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, FrameAssembler
 from flyq.protocol.codec import decode_answer, decode_error, decode_message, encode_error, encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
-from flyq.protocol.messages.core import MetadataRequest
 from flyq.protocol.request import Peer, Request
 from tests.fuzz.examples import example
 from tests.fuzz.target import CBOR, Target

@@ -21,12 +21,12 @@ from aiohttp import web
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
+from flyq.model.messages import core as m
+from flyq.model.messages.lookup import ALL_FOUND, LookupResponse, LookupResult
 from flyq.model.security import ANONYMOUS, MIN_SCRAM_ITERATIONS, Acl, Operation, ResourceKind, SecurityView, Token, User
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.lookup import ALL_FOUND, LookupResponse, LookupResult
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import encode_batch
 from flyq.security.authn.logins import Logins

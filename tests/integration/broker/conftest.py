@@ -13,9 +13,9 @@ import pytest
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.model.errors import error_from_code
+from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from flyq.records.builder import build_batch
 from flyq.records.message import Message, StoredRecord
 from flyq.records.reader import read_records

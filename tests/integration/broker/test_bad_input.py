@@ -12,10 +12,10 @@ import pytest
 from flyq.model import errors as e
 from flyq.model.cbor import encode
 from flyq.model.limits import MAX_METADATA, MAX_METADATA_UNAUTHENTICATED, MAX_PAYLOAD
+from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, decode_message, encode_message
 from flyq.protocol.frame import FRAME, FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages import core as m
 from flyq.records.builder import build_batch, hole_batch
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, parse_header
 from flyq.records.message import Message

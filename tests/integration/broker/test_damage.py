@@ -10,8 +10,8 @@ import pytest
 
 from flyq import connect
 from flyq.model.errors import CorruptLog, CorruptState, PartitionOffline
+from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 
 
 def log_file(rig: Any, name: str) -> Path:

@@ -15,13 +15,13 @@ from flyq.model import errors
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_GROUP_ID
+from flyq.model.messages import compaction as k
+from flyq.model.messages import core as m
+from flyq.model.messages import group as g
+from flyq.model.messages import index as i
+from flyq.model.messages import log as lm
+from flyq.model.messages import offset as o
 from flyq.protocol import apis
-from flyq.protocol.messages import compaction as k
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import group as g
-from flyq.protocol.messages import index as i
-from flyq.protocol.messages import log as lm
-from flyq.protocol.messages import offset as o
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.support.group_rig import PlayedMember, fetch_offsets, fold_of, logs_follow, settle, state_of

@@ -16,9 +16,9 @@ from flyq.broker.groups import offsets_logs
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.model.errors import NotReady
+from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from tests.support.group_rig import PlayedMember, fetch_offsets, logs_follow, read_log, settle
 from tests.support.sim_filesystem import SimFileSystem
 

@@ -26,9 +26,9 @@ from flyq.model.errors import (
     ReadOnlyFolder,
     StorageFailed,
 )
+from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 
 
 @pytest.mark.parametrize("clean", [True, False])

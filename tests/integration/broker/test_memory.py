@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from flyq.model.limits import MAX_METADATA_UNAUTHENTICATED, MAX_PAYLOAD, MIB
+from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
-from flyq.protocol.messages import core as m
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.integration.broker.conftest import FACTORIES

@@ -15,9 +15,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from flyq.app.config import TelemetrySection
+from flyq.model.messages import core as m
+from flyq.model.messages import index as i
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import index as i
 from flyq.storage.log.log import Log
 from flyq.telemetry.catalogue import METRICS
 from tests.support.group_rig import PlayedMember, settle

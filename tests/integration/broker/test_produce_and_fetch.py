@@ -21,9 +21,9 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
 from flyq.records.builder import build_batch
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, stamp_producer
 from flyq.records.message import Message

@@ -13,9 +13,9 @@ import pytest
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, LimitsSection, ListenSection
 from flyq.model.limits import MIB
+from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from flyq.security.validation.validators import RULES

@@ -16,8 +16,8 @@ from flyq.model.errors import (
     UnknownTopic,
     UnknownTopicId,
 )
+from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 
 
 async def create(rig: Any, *topics: m.NewTopic, **fields: Any) -> list[m.TopicResult]:

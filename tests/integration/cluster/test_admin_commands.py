@@ -16,9 +16,9 @@ from typing import Any
 from flyq.cli.common.exit_codes import FAILED, OK, PARTLY_FAILED, UNHEALTHY
 from flyq.cli.root import run
 from flyq.client.cluster.connection import Connection
+from flyq.model.messages import security
+from flyq.model.messages.cluster import PartitionDescription
 from flyq.protocol import apis
-from flyq.protocol.messages import security
-from flyq.protocol.messages.cluster import PartitionDescription
 from tests.support.cluster import ProcessCluster
 from tests.support.timeouts import LONG_SECONDS
 

@@ -12,9 +12,9 @@ from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_OFFSET_METADATA
+from flyq.model.messages import offset as o
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import offset as o
 from flyq.records.header import parse_header
 from flyq.records.reader import read_records
 from tests.support.cluster import Node, ProcessCluster

@@ -14,11 +14,11 @@ import pytest
 
 from flyq.model import errors
 from flyq.model.limits import MAX_GROUP_MEMBERS, MIB
+from flyq.model.messages import core as m
+from flyq.model.messages import group as g
+from flyq.model.messages import offset as o
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import group as g
-from flyq.protocol.messages import offset as o
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.group_rig import PlayedMember, settle
 

@@ -12,10 +12,10 @@ import aiohttp
 
 from flyq import ConsumerRecord, TopicPartition
 from flyq.client.api import Client
+from flyq.model.messages import core as m
+from flyq.model.messages.lookup import LookupPartition, LookupRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.lookup import LookupPartition, LookupRequest
 from flyq.records.reader import read_records
 from tests.support.cluster import Node, ProcessCluster
 

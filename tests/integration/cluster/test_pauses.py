@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import PartitionInfo
+from flyq.model.messages.core import PartitionInfo
 from tests.support.cluster import ProcessCluster
 from tests.support.traffic import Traffic
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from flyq.model.errors import BrokerBusy, NotAvailable, NotLeader, RequestTimedOut
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
+from flyq.model.messages.core import ApiVersionsRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
-from flyq.protocol.messages.core import ApiVersionsRequest
 from flyq.records.builder import encode_batch
 from flyq.records.reader import read_records
 from tests.support.cluster import ProcessCluster

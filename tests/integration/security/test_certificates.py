@@ -13,9 +13,9 @@ import pytest
 
 from flyq.client.cluster.login import Login
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable
+from flyq.model.messages import core as m
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from flyq.security.tls.certificates import NODE_DAYS, KeyPair, create_authority, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls

@@ -12,11 +12,11 @@ from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.login import Login, open_connection
 from flyq.model.errors import AuthenticationFailed, NotAuthorized, error_from_code
 from flyq.model.ids import TopicPartition
+from flyq.model.messages import core as m
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.protocol.apis import API_VERSIONS
-from flyq.protocol.messages import core as m
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.support.cluster import Node, ProcessCluster

@@ -9,9 +9,9 @@ import pytest
 
 from flyq.model.errors import NotAuthorized
 from flyq.model.ids import TopicPartition
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 
 async def test_who_may_no_longer_read_loses_his_partitions(secure: Any) -> None:

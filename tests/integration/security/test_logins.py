@@ -12,11 +12,11 @@ import pytest
 
 from flyq.client.cluster.login import Login
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, ConnectionLost, FlyqError, NotAuthorized
+from flyq.model.messages import core as m
+from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.security.authn.scram import ChannelBinding, ScramClient
 from flyq.security.tls.port_tls import endpoint_binding
 

@@ -17,12 +17,12 @@ from flyq.broker.native.forwarding.split import OF_BROKERS, SHAPES
 from flyq.client.cluster.login import Login
 from flyq.gateway.rest.topics import Rest
 from flyq.model.errors import FlyqError, NotAuthorized, StorageFailed
+from flyq.model.messages.core import Message
 from flyq.model.security import ANONYMOUS
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.protocol.apis import APIS, Api
 from flyq.protocol.codec import decode_message
-from flyq.protocol.messages.core import Message
 from flyq.protocol.request import Peer, Request
 from tests.unit.broker.native.test_request_authorizer import CASES
 

@@ -6,11 +6,11 @@ import asyncio
 from typing import Any
 
 from flyq.model.errors import FencedProducer
+from flyq.model.messages import core as m
+from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.records.builder import build_batch
 from flyq.records.header import stamp_producer
 from flyq.records.message import Message

@@ -9,9 +9,9 @@ import pytest
 
 from flyq.model.errors import InvalidRequest, QuotaExceeded
 from flyq.model.limits import KIB
+from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.messages.producer import InitProducerIdRequest
 
 ALL = (Operation.WRITE, Operation.READ, Operation.CREATE)
 

@@ -9,8 +9,8 @@ import weakref
 from typing import Any
 
 from flyq.model.limits import MIB
+from flyq.model.messages.core import FetchPartition, FetchRequest
 from flyq.protocol import apis
-from flyq.protocol.messages.core import FetchPartition, FetchRequest
 
 
 async def test_what_they_leave_is_counted_and_gone_with_them(secure: Any) -> None:

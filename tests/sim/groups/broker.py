@@ -18,7 +18,7 @@ from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, OutcomeUnknown
 from flyq.model.ids import PartitionId
-from flyq.protocol.messages.group import GroupHeartbeatRequest
+from flyq.model.messages.group import GroupHeartbeatRequest
 from flyq.replica.core.lease import BEAT_SECONDS, Lease
 from tests.sim.groups.logs import OffsetsLog
 

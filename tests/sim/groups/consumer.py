@@ -9,7 +9,7 @@ from flyq.groups.commits import Done
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import OffsetConflict
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from tests.sim.groups.broker import partition_there
 
 if TYPE_CHECKING:

@@ -15,9 +15,9 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, OffsetOutOfRange, UnknownTopicId
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES
+from flyq.model.messages.core import Message
 from flyq.model.topic_config import TopicConfig
 from flyq.protocol import apis
-from flyq.protocol.messages.core import Message
 from flyq.protocol.request import Peer, Request
 from flyq.telemetry.metrics import Metrics
 

@@ -22,9 +22,9 @@ from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model import errors as e
 from flyq.model.ids import PartitionId
+from flyq.model.messages import cluster as c
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages import cluster as c
 from tests.support.metadata_cluster import MetadataCluster
 
 

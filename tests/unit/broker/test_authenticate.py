@@ -10,9 +10,9 @@ import pytest
 from flyq.broker.native.handlers.authenticate import AuthenticateHandler
 from flyq.gateway.login import LoginPage
 from flyq.model.errors import AuthenticationFailed, BrokerBusy
+from flyq.model.messages.authenticate import SCRAM, AuthenticateRequest, AuthenticateResponse
 from flyq.model.security import SecurityView, User
 from flyq.protocol import apis
-from flyq.protocol.messages.authenticate import SCRAM, AuthenticateRequest, AuthenticateResponse
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.authn.attempts import FREE
 from flyq.security.authn.logins import Logins

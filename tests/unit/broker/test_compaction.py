@@ -8,9 +8,9 @@ from typing import Any
 
 from flyq.broker.native.handlers.compaction import DescribeCompactionHandler, RunCompactionHandler
 from flyq.model.errors import InternalTopic, NotReady, UnknownTopic, UnknownTopicId
+from flyq.model.messages import compaction as k
+from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
-from flyq.protocol.messages import compaction as k
-from flyq.protocol.messages.core import PartitionRef
 from flyq.protocol.request import Request
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from flyq.broker.native.handlers.fetch import FetchHandler
 from flyq.model.errors import BrokerBusy, CorruptLog, OffsetOutOfRange, UnknownTopicId
+from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply
 
 

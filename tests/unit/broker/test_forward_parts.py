@@ -22,10 +22,10 @@ from flyq.broker.native.forwarding.split import (
 )
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
 from flyq.protocol.request import Peer, Request
 
 leaders = st.lists(st.tuples(st.integers(1, 4), st.integers(0, 40)), min_size=1, max_size=12)

@@ -10,8 +10,8 @@ from flyq.broker.native.handlers import metadata, topics_described
 from flyq.broker.native.handlers.metadata import MetadataHandler
 from flyq.broker.native.handlers.topics_described import DescribeTopicsHandler
 from flyq.model.errors import InvalidName, UnknownTopic
+from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 
 
 @pytest.mark.parametrize("named", [False, True])

@@ -11,8 +11,8 @@ import pytest
 
 from flyq.broker.native.handlers.produce import ProduceHandler
 from flyq.model.errors import InternalTopic, InvalidRequest, RejectedByValidator, RequestTimedOut, StorageFull
+from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
 from flyq.records.message import Message

@@ -10,9 +10,9 @@ import pytest
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts
+from flyq.model.messages import core as m
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.apis import API_VERSIONS, METADATA, api_ranges
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.telemetry.metrics import Metrics
 from tests.support.loops import FACTORIES

@@ -14,11 +14,11 @@ import pytest
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.model.errors import OffsetOutOfRange, UnknownTopic, error_from_code
+from flyq.model.messages import core as m
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.assembler import ByteBudget, FrameAssembler
 from flyq.protocol.codec import decode_error
 from flyq.protocol.frame import MAGIC, Kind
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.telemetry.metrics import Metrics
 

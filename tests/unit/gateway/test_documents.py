@@ -11,9 +11,9 @@ import pytest
 
 from flyq.model import limits
 from flyq.model.errors import error_table
+from flyq.model.messages.core import Message
 from flyq.protocol.apis import APIS, Api
 from flyq.protocol.frame import FRAME_SIZE
-from flyq.protocol.messages.core import Message
 
 ROOT = Path(__file__).parents[3]
 PROTOCOL = (ROOT / "docs" / "reference" / "protocol.md").read_text()

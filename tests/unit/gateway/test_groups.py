@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from flyq.model.errors import BrokerUnreachable
+from flyq.model.messages import core as m
+from flyq.model.messages import offset as o
+from flyq.model.messages.history import DescribeHistoryResponse, GroupTrend
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import offset as o
-from flyq.protocol.messages.history import DescribeHistoryResponse, GroupTrend
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import hole_batch
 

@@ -14,8 +14,8 @@ from flyq.gateway.rest import browsing
 from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
+from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import encode_batch
 from flyq.records.header import stamp

@@ -8,7 +8,7 @@ from typing import Any
 
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MIB, UNSENT_BYTE_BUDGET
-from flyq.protocol.messages import core as m
+from flyq.model.messages import core as m
 from flyq.protocol.request import Reply, Request
 
 ASK = b"GET /v1/topics HTTP/1.1\r\nHost: localhost\r\n\r\n"

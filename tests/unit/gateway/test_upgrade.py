@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from aiohttp.web_protocol import RequestHandler
 
+from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol.apis import API_VERSIONS, METADATA
 from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages import core as m
 
 UPGRADE = b"GET /v1/binary HTTP/1.1\r\nHost: broker-1.example:9\r\nConnection: Upgrade\r\nUpgrade: flyq/1\r\n\r\n"
 HELLO = pack_frame(Kind.REQUEST, 0, 1, 77, encode_message(m.ApiVersionsRequest("t")))

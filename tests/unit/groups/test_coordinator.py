@@ -38,8 +38,8 @@ from flyq.model.errors import (
     UnreleasedInstance,
     error_from_code,
 )
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 G = b"g"
 

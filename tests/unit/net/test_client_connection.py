@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from flyq.model.errors import BrokerUnreachable, ConnectionLost, NotReady, NotUpgraded, RequestTimedOut
+from flyq.model.messages.core import ApiVersionsResponse, MetadataRequest, MetadataResponse
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages.core import ApiVersionsResponse, MetadataRequest, MetadataResponse
 from tests.support.closed_port import CLOSED_ADDRESS, CLOSED_PORT
 
 HELLO = encode_message(ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1))

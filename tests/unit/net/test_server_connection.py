@@ -21,13 +21,7 @@ from flyq.model.errors import (
     UnsupportedVersion,
 )
 from flyq.model.limits import KIB, MIB
-from flyq.net.client import ClientConnection
-from flyq.net.registry import MEASURED_EACH, ConnectionRegistry
-from flyq.net.server import ServerConnection
-from flyq.protocol import apis
-from flyq.protocol.codec import decode_error, encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     ApiVersionsResponse,
     FetchRequest,
     FetchResponse,
@@ -37,6 +31,12 @@ from flyq.protocol.messages.core import (
     ProduceRequest,
     ProduceResponse,
 )
+from flyq.net.client import ClientConnection
+from flyq.net.registry import MEASURED_EACH, ConnectionRegistry
+from flyq.net.server import ServerConnection
+from flyq.protocol import apis
+from flyq.protocol.codec import decode_error, encode_message
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
 from flyq.protocol.request import Reply, Request, Stages
 from tests.support.frame_server import frame_server
 

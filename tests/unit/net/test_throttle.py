@@ -10,13 +10,7 @@ import pytest
 
 from flyq.model.errors import BrokerBusy, FlyqError, QuotaExceeded
 from flyq.model.limits import KIB, MIB
-from flyq.model.security import Quota
-from flyq.net.client import ClientConnection
-from flyq.net.registry import ConnectionRegistry
-from flyq.net.throttle import ConnectionThrottle
-from flyq.protocol import apis
-from flyq.protocol.assembler import Frame
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     ApiVersionsResponse,
     MetadataRequest,
     MetadataResponse,
@@ -24,7 +18,13 @@ from flyq.protocol.messages.core import (
     ProduceRequest,
     ProduceResponse,
 )
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.security import Quota
+from flyq.net.client import ClientConnection
+from flyq.net.registry import ConnectionRegistry
+from flyq.net.throttle import ConnectionThrottle
+from flyq.protocol import apis
+from flyq.protocol.assembler import Frame
 from flyq.protocol.request import Reply, Request
 from flyq.security.quotas import Quotas
 from tests.support.frame_server import frame_server

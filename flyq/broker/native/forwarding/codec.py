@@ -16,9 +16,9 @@ from flyq.host.filesystem import Buffer
 from flyq.model import cbor
 from flyq.model.errors import InvalidRequest, MalformedCbor
 from flyq.model.limits import KIB, MAX_METADATA
+from flyq.model.messages.core import Message
 from flyq.protocol.apis import Api, find_api
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages.core import Message
 from flyq.protocol.request import Peer, Request
 
 VERSION = 1

@@ -21,7 +21,7 @@ from flyq.broker.native.handlers.fetch_wait import MAX_MIN_BYTES, MAX_WAIT_MS
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
-from flyq.protocol.messages import core as m
+from flyq.model.messages import core as m
 from flyq.protocol.request import Reply, Request
 
 READ_BYTES = 2 * MIB

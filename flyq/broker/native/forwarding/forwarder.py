@@ -47,9 +47,9 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
+from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.replica.peers.calls import Method
 

@@ -14,12 +14,12 @@ import msgspec
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
+from flyq.model.messages.lookup import LookupResponse, LookupResult
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
-from flyq.protocol.messages.lookup import LookupResponse, LookupResult
 
 Pieces = dict[int, list[int]]
 """Broker -> which partitions of the request (their places in the list) are its."""

@@ -6,8 +6,8 @@ from typing import cast
 
 from flyq.broker.services.interfaces import Services
 from flyq.model.limits import MAX_METADATA, MAX_PAYLOAD
+from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse
 from flyq.protocol.apis import api_ranges
-from flyq.protocol.messages.core import ApiVersionsRequest, ApiVersionsResponse
 from flyq.protocol.request import Reply, Request
 from flyq.version import __version__
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple, cast
 
 from flyq.model.errors import AuthenticationFailed
-from flyq.protocol.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
+from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.authn.logins import Logins
 from flyq.security.authn.scram import ChannelBinding, ScramServer

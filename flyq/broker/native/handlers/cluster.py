@@ -9,14 +9,14 @@ from flyq.broker.cluster.raft_view import RaftView, SingleRaft
 from flyq.broker.native.handlers.metadata import brokers
 from flyq.broker.services.interfaces import Services
 from flyq.metadata.image.image import BrokerState, MetadataImage
-from flyq.protocol.messages.cluster import (
+from flyq.model.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,
     EndpointInfo,
     TransferRaftRequest,
     TransferRaftResponse,
 )
-from flyq.protocol.messages.core import BrokerInfo
+from flyq.model.messages.core import BrokerInfo
 from flyq.protocol.request import Reply, Request
 
 

@@ -13,9 +13,8 @@ from flyq.broker.services.interfaces import Services
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InternalTopic, InvalidConfig, InvalidRequest, NotReady
 from flyq.model.ids import PartitionId
-from flyq.model.units import format_size
-from flyq.protocol.messages.cluster import Position
-from flyq.protocol.messages.compaction import (
+from flyq.model.messages.cluster import Position
+from flyq.model.messages.compaction import (
     CompactionAccepted,
     CompactionInfo,
     CompactionPass,
@@ -25,6 +24,7 @@ from flyq.protocol.messages.compaction import (
     RunCompactionRequest,
     RunCompactionResponse,
 )
+from flyq.model.units import format_size
 from flyq.protocol.request import Reply, Request
 from flyq.replica.maintenance.compaction_history import LogHistory
 from flyq.replica.maintenance.compactor import Compactor

@@ -7,9 +7,9 @@ from typing import cast
 
 from flyq.broker.services.cluster_controller import ClusterController
 from flyq.broker.services.interfaces import Services
+from flyq.model.messages.cluster import AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsResponse
+from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import describe_config
-from flyq.protocol.messages.cluster import AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsResponse
-from flyq.protocol.messages.core import ConfigValue
 from flyq.protocol.request import Reply, Request
 
 

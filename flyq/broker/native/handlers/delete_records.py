@@ -9,13 +9,13 @@ from flyq.broker.native.refusals import refusal
 from flyq.broker.services.interfaces import ServedPartition, Services
 from flyq.model.errors import FlyqError, InternalTopic, RequestTimedOut
 from flyq.model.ids import PartitionId
-from flyq.model.names import is_internal
-from flyq.protocol.messages.log import (
+from flyq.model.messages.log import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsResult,
 )
+from flyq.model.names import is_internal
 from flyq.protocol.request import Reply, Request
 
 

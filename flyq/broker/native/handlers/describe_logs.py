@@ -15,7 +15,7 @@ from flyq.broker.services.interfaces import ServedPartition, Services
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.ids import PartitionId
-from flyq.protocol.messages.core import DescribeLogsRequest, DescribeLogsResponse, LogInfo, PartitionRef, SegmentInfo
+from flyq.model.messages.core import DescribeLogsRequest, DescribeLogsResponse, LogInfo, PartitionRef, SegmentInfo
 from flyq.protocol.request import Reply, Request
 from flyq.storage.segment.details import SegmentDetails
 

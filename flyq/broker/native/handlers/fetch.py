@@ -22,7 +22,7 @@ from flyq.broker.services.interfaces import ServedPartition, Services
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
-from flyq.protocol.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.protocol.request import Reply, Request
 
 _API = "fetch"

@@ -7,7 +7,7 @@ from typing import Protocol
 from flyq.broker.services.interfaces import ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, FlyqError
-from flyq.protocol.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.protocol.request import Reply
 
 

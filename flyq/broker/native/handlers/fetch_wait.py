@@ -14,7 +14,7 @@ from flyq.broker.services.interfaces import Read, ServedPartition
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MIB
-from flyq.protocol.messages.core import NO_EPOCH, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.core import NO_EPOCH, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.protocol.request import Reply
 
 MAX_WAIT_MS = 60_000

@@ -18,10 +18,7 @@ from flyq.metadata.image.group_configs import ASSIGNOR
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetsPartition
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
-from flyq.model.names import group_text
-from flyq.model.security import ResourceKind, resource_name
-from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.offset import (
+from flyq.model.messages.offset import (
     AlterGroupRequest,
     DeleteGroupsRequest,
     DescribeGroupsRequest,
@@ -35,6 +32,9 @@ from flyq.protocol.messages.offset import (
     MemberInfo,
     ResetOffsetsRequest,
 )
+from flyq.model.names import group_text
+from flyq.model.security import ResourceKind, resource_name
+from flyq.protocol.codec import error_fields
 from flyq.protocol.request import Peer, Reply, Request
 
 PAGE_GROUPS = 1_000

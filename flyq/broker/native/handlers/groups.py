@@ -14,15 +14,15 @@ from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
-from flyq.model.security import Operation, ResourceKind
-from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.group import GroupHeartbeatRequest
-from flyq.protocol.messages.offset import (
+from flyq.model.messages.group import GroupHeartbeatRequest
+from flyq.model.messages.offset import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
     RemoveMembersRequest,
     RemoveMembersResponse,
 )
+from flyq.model.security import Operation, ResourceKind
+from flyq.protocol.codec import error_fields
 from flyq.protocol.request import Reply, Request
 from flyq.security.authz.permissions import Need
 

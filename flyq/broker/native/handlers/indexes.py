@@ -12,8 +12,8 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
-from flyq.protocol.messages import index as i
-from flyq.protocol.messages.core import PartitionRef
+from flyq.model.messages import index as i
+from flyq.model.messages.core import PartitionRef
 from flyq.protocol.request import Reply, Request
 from flyq.secondary.description import FieldDescription
 from flyq.storage.files import log_types

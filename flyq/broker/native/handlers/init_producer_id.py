@@ -8,7 +8,7 @@ from flyq.broker.cluster.producer_owners import id_for, number_of
 from flyq.broker.services.interfaces import Services
 from flyq.broker.services.producer_ids import ProducerIds
 from flyq.model.errors import InvalidRequest
-from flyq.protocol.messages.producer import NO_ID, InitProducerIdRequest, InitProducerIdResponse
+from flyq.model.messages.producer import NO_ID, InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol.request import Reply, Request
 
 

@@ -9,7 +9,7 @@ from flyq.broker.native.refusals import refusal
 from flyq.broker.services.interfaces import ServedPartition, Services
 from flyq.model.errors import FencedLeaderEpoch, FlyqError, NotReady
 from flyq.model.ids import PartitionId
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     AT_EARLIEST,
     AT_LATEST,
     AT_LOG_END,

@@ -11,7 +11,7 @@ from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog,
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
 from flyq.model.limits import KIB, MAX_LOOKUP_SCAN_BYTES
-from flyq.protocol.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
+from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
 from flyq.protocol.request import Reply, Request
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Found, Query

@@ -11,11 +11,11 @@ from flyq.broker.services.interfaces import Services
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.leaderless import why_leaderless
 from flyq.model.errors import FlyqError, UnknownTopic
+from flyq.model.messages.core import BrokerInfo, MetadataRequest, MetadataResponse, PartitionInfo, TopicInfo
 from flyq.model.names import check_topic_name
 from flyq.model.nearest import did_you_mean
 from flyq.model.topic_config import parse_topic_config
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.core import BrokerInfo, MetadataRequest, MetadataResponse, PartitionInfo, TopicInfo
 from flyq.protocol.request import Peer, Reply, Request
 
 PAGE_PARTITIONS = 10_000

@@ -14,8 +14,7 @@ from flyq.groups.commits import Done
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset
 from flyq.metadata.image.group_image import NO_OFFSETS, START_OFFSETS_LEVEL, OffsetEntry, PartitionKey
 from flyq.model.ids import START_MEMBER
-from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.offset import (
+from flyq.model.messages.offset import (
     CommittedPartition,
     OffsetCommitRequest,
     OffsetCommitResponse,
@@ -23,6 +22,7 @@ from flyq.protocol.messages.offset import (
     OffsetFetchRequest,
     OffsetFetchResponse,
 )
+from flyq.protocol.codec import error_fields
 from flyq.protocol.request import Reply, Request
 
 

@@ -12,7 +12,7 @@ from flyq.broker.services.cluster_controller import ClusterController
 from flyq.broker.services.interfaces import Services
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest
-from flyq.protocol.messages.cluster import (
+from flyq.model.messages.cluster import (
     DescribePartitionsRequest,
     DescribePartitionsResponse,
     ElectLeadersRequest,

@@ -26,10 +26,10 @@ from flyq.model.errors import (
     RequestTimedOut,
 )
 from flyq.model.ids import PartitionId
+from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from flyq.model.names import INTERNAL_PREFIX
 from flyq.model.topic_config import TopicConfig
 from flyq.net.eager_future import EagerFuture
-from flyq.protocol.messages.core import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
 from flyq.protocol.request import Reply, Request
 from flyq.records.validation import check_bodies, check_keys, check_produced
 from flyq.security.validation.isolation import Isolation

@@ -12,11 +12,11 @@ from typing import Any, TypeAlias, TypeVar, cast
 from flyq.broker.services.interfaces import Services
 from flyq.broker.services.security_controller import SecurityController
 from flyq.model.errors import FlyqError
+from flyq.model.messages import security as s
 from flyq.model.security import ANONYMOUS, EVERY_USER, USER_PREFIX, Acl, ResourceKind, check_principal
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages import security as s
 from flyq.protocol.request import Handler, Peer, Reply, Request
 from flyq.security.authz.authorizer import decide
 

@@ -9,14 +9,14 @@ from typing import TypeVar, cast
 from flyq.broker.services.controller import Change, Controller
 from flyq.broker.services.interfaces import Services
 from flyq.model.errors import FlyqError
-from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     AlterTopicsRequest,
     CreateTopicsRequest,
     DeleteTopicsRequest,
     TopicResult,
     TopicsResponse,
 )
+from flyq.protocol.codec import error_fields
 from flyq.protocol.request import Reply, Request
 
 T = TypeVar("T")

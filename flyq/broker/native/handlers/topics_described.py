@@ -7,10 +7,10 @@ from typing import cast
 from flyq.broker.native.handlers.metadata import partition_infos, select_topics
 from flyq.broker.services.interfaces import Services
 from flyq.metadata.image.image import TopicState
+from flyq.model.messages.core import ConfigValue, DescribeTopicsRequest, DescribeTopicsResponse, TopicDescription
 from flyq.model.names import is_internal
 from flyq.model.topic_config import describe_config
 from flyq.protocol.codec import error_fields
-from flyq.protocol.messages.core import ConfigValue, DescribeTopicsRequest, DescribeTopicsResponse, TopicDescription
 from flyq.protocol.request import Reply, Request
 
 PAGE_TOPICS = 200

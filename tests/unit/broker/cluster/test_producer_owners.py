@@ -16,9 +16,9 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FencedProducer, InvalidRequest
 from flyq.model.limits import PRODUCER_NUMBER_BITS
+from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.security import SecurityView
 from flyq.protocol import apis
-from flyq.protocol.messages.producer import InitProducerIdRequest
 from flyq.protocol.request import Request
 from flyq.raft.interfaces import Applied
 

@@ -24,7 +24,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.model.errors import BrokerShuttingDown, NotAvailable, NotOwner, OutcomeUnknown
-from flyq.protocol.messages.group import LEAVE, GroupHeartbeatRequest
+from flyq.model.messages.group import LEAVE, GroupHeartbeatRequest
 from flyq.raft.interfaces import Applied
 
 

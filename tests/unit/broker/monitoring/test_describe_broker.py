@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flyq.broker.monitoring.describe_broker import latency
-from flyq.protocol.messages.broker import LatencyInfo
+from flyq.model.messages.broker import LatencyInfo
 from flyq.telemetry.metrics import HistogramCell
 
 

@@ -18,11 +18,11 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import ManualClock
 from flyq.metadata.image.image import BrokerState, MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, UnknownTopic
+from flyq.model.messages import core as m
+from flyq.model.messages import security as s
+from flyq.model.messages.history import DescribeHistoryRequest, GroupTrend
 from flyq.model.security import Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import security as s
-from flyq.protocol.messages.history import DescribeHistoryRequest, GroupTrend
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.telemetry.metrics import Metrics
 

@@ -16,21 +16,21 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import compaction as k
+from flyq.model.messages import core as m
+from flyq.model.messages import group as g
+from flyq.model.messages import history as h
+from flyq.model.messages import index as i
+from flyq.model.messages import log as lm
+from flyq.model.messages import lookup as lk
+from flyq.model.messages import offset as o
+from flyq.model.messages import producer as p
+from flyq.model.messages import security as s
 from flyq.model.security import NO_SECURITY, Acl, Operation, ResourceKind, SecurityView, resource_name
 from flyq.protocol import apis
 from flyq.protocol.apis import APIS, Api
-from flyq.protocol.messages import broker as b
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import compaction as k
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import group as g
-from flyq.protocol.messages import history as h
-from flyq.protocol.messages import index as i
-from flyq.protocol.messages import log as lm
-from flyq.protocol.messages import lookup as lk
-from flyq.protocol.messages import offset as o
-from flyq.protocol.messages import producer as p
-from flyq.protocol.messages import security as s
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.authz.permissions import OPERATIONS, RIGHTS
 from flyq.telemetry.metrics import Metrics

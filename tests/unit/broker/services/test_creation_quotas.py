@@ -12,11 +12,11 @@ from flyq.broker.services.creation_quotas import limited
 from flyq.metadata.commands.commands import MAX_PRODUCER_EPOCH
 from flyq.metadata.image.image import ProducerIds
 from flyq.model.errors import NotAvailable, QuotaExceeded
+from flyq.model.messages import core as m
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.model.security import NO_SECURITY, Quota
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
-from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.quotas import Quotas
 

@@ -12,8 +12,8 @@ from flyq.broker.native.handlers.init_producer_id import InitProducerIdHandler
 from flyq.broker.services.producer_ids import ProducerIds
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown
+from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol import apis
-from flyq.protocol.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol.request import Request
 from flyq.raft.interfaces import Applied
 from tests.support.timeouts import HANG_SECONDS

@@ -19,11 +19,11 @@ from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import NotAuthorized, UnknownTopicId
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
 from flyq.model.security import Quota, SecurityView
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.audit.files import contents
 from flyq.security.audit.log import read_line

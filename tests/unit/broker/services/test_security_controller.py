@@ -12,9 +12,9 @@ from flyq.broker.services.security_controller import SecurityController
 from flyq.metadata.commands.security_commands import SECURITY_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidName, InvalidRequest, UserExists
+from flyq.model.messages import security as s
 from flyq.model.security import Acl, Operation, ResourceKind, SecurityView, User
 from flyq.protocol import apis
-from flyq.protocol.messages import security as s
 from tests.support.metadata_cluster import MetadataCluster
 
 ANN = s.UserChange(s.Change.CREATE, "ann")

@@ -18,13 +18,13 @@ from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity, some
 from flyq.cli.exporter.snapshot import Position
 from flyq.model import reasons as codes
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
+from flyq.model.messages.compaction import CompactionInfo
+from flyq.model.messages.index import IndexGap, IndexInfo
+from flyq.model.messages.offset import GroupListing
 from flyq.model.reasons import CODES
-from flyq.protocol.messages import broker as b
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.compaction import CompactionInfo
-from flyq.protocol.messages.index import IndexGap, IndexInfo
-from flyq.protocol.messages.offset import GroupListing
 
 NOW = 1_800_000_000_000
 DAY = 86_400_000

@@ -11,15 +11,15 @@ from rich.console import Console
 from flyq.cli.top.sample import Sample
 from flyq.cli.top.screen import head, leaders, megabytes, number, room, screen, sections
 from flyq.cli.top.view import NAME, THROUGHPUT, TROUBLE, Rate, cut, rates, view
-from flyq.protocol.messages.cluster import (
+from flyq.model.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,
     FollowerInfo,
     PartitionDescription,
     Problem,
 )
-from flyq.protocol.messages.core import LogInfo
-from flyq.protocol.messages.offset import CommittedPartition, GroupInfo, GroupListing
+from flyq.model.messages.core import LogInfo
+from flyq.model.messages.offset import CommittedPartition, GroupInfo, GroupListing
 
 IDS = {"busy": 1, "idle": 2, "sick": 3}
 

@@ -14,7 +14,7 @@ from flyq.client.cluster.leader_watch import Behind, LeaderWatch, is_leadership
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import BrokerInfo, MetadataResponse, PartitionInfo, TopicInfo
+from flyq.model.messages.core import BrokerInfo, MetadataResponse, PartitionInfo, TopicInfo
 
 TP = TopicPartition("t", 0)
 

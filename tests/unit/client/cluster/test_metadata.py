@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.model.errors import UnknownTopic
-from flyq.protocol.messages.core import BrokerInfo, MetadataResponse, PartitionInfo, TopicInfo
+from flyq.model.messages.core import BrokerInfo, MetadataResponse, PartitionInfo, TopicInfo
 
 
 def response(

@@ -16,7 +16,7 @@ from flyq.client.consumer.partition_state import PartitionState, Reset
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, NotLeader, UnknownTopic
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.core import AT_EARLIEST, FetchResult
+from flyq.model.messages.core import AT_EARLIEST, FetchResult
 from flyq.records.builder import encode_batch, hole_batch
 
 A, B = TopicPartition("t", 0), TopicPartition("t", 1)

@@ -7,7 +7,7 @@ from typing import Any
 
 from flyq.client.group.member import Adopted, Find, GroupMember, Lost, Refused, Revoked, Send, State
 from flyq.model.errors import FencedMember, GroupFull, LeaseExpired, NotAuthorized, NotCoordinator, UnknownMember
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 A, B, C = (4, 0), (4, 1), (4, 2)
 

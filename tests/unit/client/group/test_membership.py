@@ -8,7 +8,7 @@ from typing import Any
 from flyq.client.group.member import Find, GroupMember, Send
 from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Taken, Trouble
 from flyq.model.errors import GroupFull, NotAvailable, RequestTimedOut, UnknownMember
-from flyq.protocol.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 A, B = (4, 0), (4, 1)
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from flyq.gateway.rest import live
+from flyq.model.messages import core as m
 from flyq.model.security import Credential, Quota, Session
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Reply, Request
 from flyq.security.quotas import Quotas
 

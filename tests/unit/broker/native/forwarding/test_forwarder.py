@@ -30,12 +30,12 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.ids import PartitionId
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
 from flyq.model.security import NO_SECURITY, Acl, Operation, ResourceKind, SecurityView
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_message
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import log as lm
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.records.builder import encode_batch
 from flyq.replica.peers.calls import Method

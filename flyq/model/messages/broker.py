@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import field
 
-from flyq.protocol.messages.core import Message
+from flyq.model.messages.core import Message
 
 # -- describe_broker (34) ---------------------------------------------------------------------------------
 

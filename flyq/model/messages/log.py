@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
-from flyq.protocol.messages.core import Message, Millis, PartitionRef, PartitionResult
+from flyq.model.messages.core import Message, Millis, PartitionRef, PartitionResult
 
 # -- delete_records (10) ----------------------------------------------------------------------------------
 

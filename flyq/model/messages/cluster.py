@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     NO_EPOCH,
     Configs,
     ConfigValue,

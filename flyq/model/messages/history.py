@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from msgspec import field
 
-from flyq.protocol.messages.core import Id, Message
+from flyq.model.messages.core import Id, Message
 
 # -- describe_history (40) --------------------------------------------------------------------------------
 

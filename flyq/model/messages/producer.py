@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from flyq.protocol.messages.core import Message
+from flyq.model.messages.core import Message
 
 NO_ID = -1
 

@@ -10,8 +10,8 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND
+from flyq.model.messages.core import Message, Millis, Name, Result
 from flyq.model.security import Operation, ResourceKind
-from flyq.protocol.messages.core import Message, Millis, Name, Result
 
 Time = Annotated[int, Meta(ge=0, le=2**62)]
 Sha256 = Annotated[bytes, Meta(min_length=32, max_length=32)]

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
-from flyq.protocol.messages.core import NO_EPOCH, Epoch, Message, Name, PartitionRef, PartitionResult
+from flyq.model.messages.core import NO_EPOCH, Epoch, Message, Name, PartitionRef, PartitionResult
 
 FROM_EDGE = -1
 """Begin at the log's start, or, newest first, at the high watermark."""

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_OFFSET_METADATA
-from flyq.protocol.messages.core import (
+from flyq.model.messages.core import (
     Configs,
     Epoch,
     Id,
@@ -19,7 +19,7 @@ from flyq.protocol.messages.core import (
     PartitionResult,
     Result,
 )
-from flyq.protocol.messages.group import GroupId, MemberId
+from flyq.model.messages.group import GroupId, MemberId
 
 NO_OFFSET = -1
 """Nothing is committed."""

@@ -10,7 +10,7 @@ from msgspec import Meta, field
 
 from flyq.model.index_fields import MAX_FIELD_TEXT, MAX_INDEX_FIELDS
 from flyq.model.limits import GIB, MAX_PARTITIONS_PER_REQUEST, MIB
-from flyq.protocol.messages.core import Id, Message, Number, PartitionRef, PartitionResult
+from flyq.model.messages.core import Id, Message, Number, PartitionRef, PartitionResult
 
 MAX_GAPS = 100
 MAX_GAPS_OF_ALL = 2_000

@@ -13,7 +13,7 @@ from flyq.model.limits import (
     MAX_MEMBER_ID,
     MAX_SUBSCRIBED_TOPICS,
 )
-from flyq.protocol.messages.core import Epoch, Id, Message, Millis, Name, Number, Result
+from flyq.model.messages.core import Epoch, Id, Message, Millis, Name, Number, Result
 
 JOIN, LEAVE, LEAVE_STATIC = 0, -1, -2
 """Member epochs that ask for something."""

@@ -9,8 +9,8 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
-from flyq.protocol.messages.cluster import Position
-from flyq.protocol.messages.core import Message, Names, PartitionRef, PartitionResult
+from flyq.model.messages.cluster import Position
+from flyq.model.messages.core import Message, Names, PartitionRef, PartitionResult
 
 Refs = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
 

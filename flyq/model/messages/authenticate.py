@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from flyq.protocol.messages.core import Message
+from flyq.model.messages.core import Message
 
 SCRAM = "SCRAM-SHA-256"
 SCRAM_PLUS = "SCRAM-SHA-256-PLUS"

@@ -1,0 +1,1 @@
+"""Request and result values of broker operations, by family. They are independent of any wire format."""
