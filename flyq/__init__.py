@@ -3,7 +3,7 @@
     async with flyq.connect("localhost:7171") as client: ...
     with flyq.sync.connect("localhost:7171") as client: ...
 
-Names are imported on first use, so that `import flyq` costs next to nothing.
+Names are imported on first use, so that `import flyq` is fast.
 """
 
 from __future__ import annotations
@@ -13,12 +13,19 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from flyq._aliases import AliasImporter
-from flyq.version import __version__
+from flyq.version import __version__ as __version__
 
 if TYPE_CHECKING:
+    from flyq import errors as errors
+    from flyq import plugins as plugins
     from flyq import sync as sync
+    from flyq.client.admin.admin import Admin as Admin
+    from flyq.client.api import Client as Client
     from flyq.client.api import connect as connect
+    from flyq.client.consumer.consumer import Consumer as Consumer
     from flyq.client.listener import RebalanceListener as RebalanceListener
+    from flyq.client.producer.batch import Delivery as Delivery
+    from flyq.client.producer.producer import Producer as Producer
     from flyq.client.producer.results import SendResults as SendResults
     from flyq.client.records import ConsumerRecord as ConsumerRecord
     from flyq.client.records import OffsetAndMetadata as OffsetAndMetadata
@@ -29,8 +36,13 @@ if TYPE_CHECKING:
     from flyq.records.message import Message as Message
     from flyq.records.message import StoredRecord as StoredRecord
 
-_HOMES = {
+_EXPORTS = {
     "connect": "flyq.client.api",
+    "Client": "flyq.client.api",
+    "Admin": "flyq.client.admin.admin",
+    "Consumer": "flyq.client.consumer.consumer",
+    "Producer": "flyq.client.producer.producer",
+    "Delivery": "flyq.client.producer.batch",
     "ConsumerRecord": "flyq.client.records",
     "OffsetAndMetadata": "flyq.client.records",
     "RecordMetadata": "flyq.client.records",
@@ -43,15 +55,20 @@ _HOMES = {
     "StoredRecord": "flyq.records.message",
 }
 
-__all__ = [*_HOMES, "__version__", "sync"]
+_SUBMODULES = ("errors", "plugins", "sync")
 
 sys.meta_path.append(AliasImporter())
 
+# Type checkers accept any attribute of a module that has `__getattr__`.
+if not TYPE_CHECKING:
+    __all__ = [*_EXPORTS, "__version__", "sync"]
 
-def __getattr__(name: str) -> Any:
-    if name == "sync":
-        return import_module("flyq.sync")
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module 'flyq' has no attribute {name!r}")
-    return getattr(import_module(home), name)
+    def __getattr__(name: str) -> Any:
+        if name in _SUBMODULES:
+            return import_module(f"flyq.{name}")
+        if name not in _EXPORTS:
+            raise AttributeError(f"module 'flyq' has no attribute {name!r}")
+        return getattr(import_module(_EXPORTS[name]), name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_EXPORTS, *_SUBMODULES})

@@ -1,9 +1,11 @@
-"""Released import paths of modules that have moved."""
+"""Released import paths of modules that have moved.
+
+The parent package of each path, and each path that is now a package, calls `forward_released_names`.
+"""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -21,16 +23,23 @@ ALIASES = {
     "flyq.client.index_admin": "flyq.client.admin.indexes",
     "flyq.client.lag": "flyq.client.consumer.lag",
     "flyq.client.producer": "flyq.client.producer.producer",
-    "flyq.protocol.broker_messages": "flyq.protocol.messages.broker",
-    "flyq.protocol.cluster_messages": "flyq.protocol.messages.cluster",
-    "flyq.protocol.messages": "flyq.protocol.messages.core",
-    "flyq.protocol.offset_messages": "flyq.protocol.messages.offset",
-    "flyq.protocol.security_messages": "flyq.protocol.messages.security",
+    "flyq.client.results": "flyq.client.producer.results",
+    "flyq.model.error_base": "flyq.model.errors",
+    "flyq.model.security_errors": "flyq.model.errors",
+    "flyq.protocol.broker_messages": "flyq.model.messages.broker",
+    "flyq.protocol.cluster_messages": "flyq.model.messages.cluster",
+    "flyq.protocol.compaction_messages": "flyq.model.messages.compaction",
+    "flyq.protocol.index_messages": "flyq.model.messages.index",
+    "flyq.protocol.messages": "flyq.model.messages.core",
+    "flyq.protocol.offset_messages": "flyq.model.messages.offset",
+    "flyq.protocol.security_messages": "flyq.model.messages.security",
     "flyq.security.validators": "flyq.security.validation.validators",
     "flyq.storage.compaction_choice": "flyq.storage.compaction.strategy",
     "flyq.storage.index_strategy": "flyq.storage.segment.index_strategy",
     "flyq.storage.log": "flyq.storage.log.log",
+    "flyq.storage.log_types": "flyq.storage.files.log_types",
     "flyq.storage.retention": "flyq.storage.segment.retention",
+    "flyq.sync.batches": "flyq.sync.consumer",
 }
 
 
@@ -45,16 +54,23 @@ class AliasImporter:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(ALIASES[module.__name__])
+        target = sys.modules[module.__name__] = import_module(ALIASES[module.__name__])
+        # A thread that imports the same path concurrently may already hold the placeholder.
+        vars(module)["__getattr__"] = lambda name: getattr(target, name)
 
 
-def forward_classes(package: str) -> Callable[[str], Any]:
-    """Return the `__getattr__` of a package that was released as a module."""
+def forward_released_names(package: str) -> None:
+    """Resolve, as attributes of `package`, its moved submodules and the classes it had when it was a module.
+
+    This installs the package's `__getattr__` at run time, because a visible one would let typos pass type checking.
+    """
 
     def find(name: str) -> Any:
+        if f"{package}.{name}" in ALIASES:
+            return import_module(f"{package}.{name}")
         # The import system also looks up submodule names here, and those are lowercase.
-        if not name[:1].isupper():
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        return getattr(import_module(ALIASES[package]), name)
+        if package in ALIASES and name[:1].isupper():
+            return getattr(import_module(ALIASES[package]), name)
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
-    return find
+    vars(sys.modules[package])["__getattr__"] = find

@@ -9,6 +9,7 @@ All clients of a process share one background thread; they may be used from any 
 
 from __future__ import annotations
 
+from flyq._aliases import forward_released_names
 from flyq.sync.admin import Admin
 from flyq.sync.client import Client, connect
 from flyq.sync.consumer import Consumer, ConsumerBatch
@@ -17,3 +18,5 @@ from flyq.sync.delivery import Delivery
 from flyq.sync.producer import Producer
 
 __all__ = ["Admin", "Client", "Consumer", "ConsumerBatch", "Delivery", "Producer", "connect", "timeout"]
+
+forward_released_names(__name__)

@@ -1,5 +1,12 @@
 """The asyncio admin client."""
 
-from flyq._aliases import forward_classes
+from typing import TYPE_CHECKING
 
-__getattr__ = forward_classes(__name__)
+from flyq._aliases import forward_released_names
+
+if TYPE_CHECKING:
+    from flyq.client.admin.admin import Admin as Admin
+    from flyq.client.admin.admin import BrokerLog as BrokerLog
+    from flyq.client.admin.admin import TopicOutcome as TopicOutcome
+
+forward_released_names(__name__)

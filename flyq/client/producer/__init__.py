@@ -1,5 +1,10 @@
 """The asyncio producer."""
 
-from flyq._aliases import forward_classes
+from typing import TYPE_CHECKING
 
-__getattr__ = forward_classes(__name__)
+from flyq._aliases import forward_released_names
+
+if TYPE_CHECKING:
+    from flyq.client.producer.producer import Producer as Producer
+
+forward_released_names(__name__)

@@ -1,5 +1,10 @@
 """The log of one partition, and its recovery."""
 
-from flyq._aliases import forward_classes
+from typing import TYPE_CHECKING
 
-__getattr__ = forward_classes(__name__)
+from flyq._aliases import forward_released_names
+
+if TYPE_CHECKING:
+    from flyq.storage.log.log import Log as Log
+
+forward_released_names(__name__)
