@@ -20,7 +20,7 @@ import msgspec  # noqa: E402
 
 from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
-from flyq.cli.exporter import names  # noqa: E402
+from flyq.cli.exporter import metrics as exporter  # noqa: E402
 from flyq.cli.root import root  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
@@ -136,7 +136,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "settings": ("docs/reference/configuration.md", settings),
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
     "metrics": ("docs/reference/metrics.md", metrics),
-    "exporter metrics": ("docs/operations/monitoring.md", lambda: metrics(names.SECTIONS)),
+    "exporter metrics": ("docs/operations/monitoring.md", lambda: metrics(exporter.SECTIONS)),
 }
 
 

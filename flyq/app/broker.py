@@ -11,10 +11,10 @@ from types import TracebackType
 
 import msgspec
 
-from flyq.app.client_port import ClientPortTls
 from flyq.app.config import BrokerConfig
 from flyq.app.config_values import is_loopback
 from flyq.app.peers import PeerCertificateCheck, PeerSetup, join, peer_setup
+from flyq.app.tls import ClientPortTls
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway

@@ -7,13 +7,13 @@ origin of every value, so that `flyq config show` can say why it is what it is.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+import tomllib
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 
 from flyq.app.config_cluster import ClusterSection, PeerSection, check_cluster, members
-from flyq.app.config_sources import read_environment, read_toml
 from flyq.app.config_values import (
     Key,
     address,
@@ -30,7 +30,8 @@ from flyq.app.config_values import (
     text_list,
     topic_default_keys,
 )
-from flyq.model.errors import ConfigError
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.errors import ConfigError, UsageError
 from flyq.model.limits import (
     CONNECTION_BYTE_BUDGET,
     GIB,
@@ -41,10 +42,16 @@ from flyq.model.limits import (
     MIB,
 )
 from flyq.model.nearest import did_you_mean
+from flyq.model.text import decode_text
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
 
 DEFAULT_PORT = 7171
 _DAY = 86_400_000
+
+_PREFIX = "FLYQ_"
+_MAX_FILE = MIB
+_SHORT = {"FLYQ_BOOTSTRAP_SERVERS": "client.bootstrap_servers"}
+"""Short names for what is set most; they count before the long ones."""
 
 
 class BrokerSection(msgspec.Struct, frozen=True):
@@ -347,3 +354,52 @@ def _nearest(key: str) -> str:
         return f"; sections are {', '.join(_SECTIONS)}"
     inside = [known.partition(".")[2] for known in KEYS if known.startswith(section + ".")]
     return did_you_mean(name, inside)
+
+
+def read_toml(path: str) -> list[tuple[str, object]]:
+    """The settings of a file. Raises `ConfigError` when it cannot be read, is no TOML, or has no sections."""
+    try:
+        data = OsFileSystem().read_bytes(path, limit=_MAX_FILE)
+    except OSError as error:
+        raise ConfigError(f"configuration file {path} cannot be read: {error.strerror or error}") from None
+    return parse_toml(data, path)
+
+
+def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
+    """The settings in the bytes of the file `path`. Raises `ConfigError`."""
+    try:
+        document = tomllib.loads(decode_text(data, f"configuration file {path}"))
+        repr(document)  # a hexadecimal integer of any size parses, but cannot be converted to text
+    except UsageError as error:
+        raise ConfigError(error.message) from None
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raise ConfigError(f"configuration file {path} is not valid TOML: {error}") from None
+    except ValueError:
+        raise ConfigError(f"configuration file {path} is not valid TOML: an integer has too many digits") from None
+    return list(_flatten(path, document))
+
+
+def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, object]]:
+    for section, content in document.items():
+        if not isinstance(content, dict):
+            raise ConfigError(
+                f"configuration file {path}: {section!r} stands outside a section; write for example [listen] above it"
+            )
+        for key, value in content.items():
+            if section == "log" and isinstance(value, dict) and value:
+                dotted = f"{key}.{next(iter(value))}"
+                raise ConfigError(
+                    f"configuration file {path}: {dotted!r} in [{section}]: write keys with underscores, not dots"
+                )
+            yield f"{section}.{key}", value
+
+
+def read_environment(env: Mapping[str, str]) -> list[tuple[str, str, str]]:
+    """(variable, section.key, text) of every `FLYQ_SECTION__KEY` and short name; a later one counts before an
+    earlier one."""
+    found = []
+    for name in sorted(env):
+        section, separator, key = name.removeprefix(_PREFIX).partition("__")
+        if name.startswith(_PREFIX) and separator and section:
+            found.append((name, f"{section.lower()}.{key.lower()}", env[name]))
+    return found + [(name, key, env[name]) for name, key in _SHORT.items() if name in env]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from flyq.cli.root import EXIT_CODES
+from flyq.cli.common.exit_codes import EXIT_CODES
 
 SHELLS = ("bash", "zsh", "fish")
 

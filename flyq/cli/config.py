@@ -7,10 +7,10 @@ import os
 import click
 
 from flyq.app.config import KEYS, SECRETS, load_config, load_settings
-from flyq.app.tls_check import check_tls_files
+from flyq.app.tls import check_tls_files
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import config_file_option, format_option
 from flyq.cli.common.output import Column, emit, note
-from flyq.cli.root import EXIT_CODES
 
 
 @click.group(epilog=EXIT_CODES)

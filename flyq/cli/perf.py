@@ -8,14 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.common.exit_codes import OK
+from flyq.cli.common.exit_codes import EXIT_CODES, OK
 from flyq.cli.common.options import format_option, progress_option, target_options
 from flyq.cli.common.output import Column, emit
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.consume.command import find_partitions
+from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.produce.command import ensure_topic
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import RequestTimedOut
 from flyq.model.limits import MIB
 from flyq.records.compression import CODEC_NAMES

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from flyq.cli.common.exit_codes import FAILED, INTERRUPTED, MEANINGS, OK, USAGE, exit_code_of
+from flyq.cli.common.exit_codes import EXIT_CODES, FAILED, INTERRUPTED, OK, USAGE, exit_code_of
 from flyq.cli.common.lazy import LazyGroup
 from flyq.model.errors import FlyqError
 from flyq.model.names import terminal_text
@@ -32,7 +32,6 @@ COMMANDS = {
     "completion": ("flyq.cli.completion:completion", "Print the completion script of a shell."),
 }
 
-EXIT_CODES = "\b\nExit codes:\n" + "\n".join(f"  {code:<4} {meaning}" for code, meaning in MEANINGS.items())
 
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 

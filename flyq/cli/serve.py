@@ -7,10 +7,10 @@ import os
 import click
 
 from flyq.app.config import BrokerConfig, load_config
-from flyq.app.tls_check import check_tls_files
+from flyq.app.tls import check_tls_files
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.cli.serving import broker_of_this_process, serve_until_stopped
 
 

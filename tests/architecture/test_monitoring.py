@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli.exporter import names as exporter_names
+from flyq.cli.exporter import metrics as exporter_names
 from flyq.telemetry.catalogue import METRICS
 from tools.dashboards import DASHBOARDS
 from tools.write_dashboards import FOLDER, files

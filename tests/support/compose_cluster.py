@@ -8,13 +8,14 @@ from collections.abc import Callable, Iterable
 from functools import cached_property
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from testcontainers.compose import DockerCompose
 from testcontainers.core.docker_client import DockerClient
 
 from flyq.app.config import load_settings
-from flyq.cli.demo.cluster import DemoCluster
+from flyq.client.api import Client
+from flyq.testing import LocalCluster
 from tests.support.commands import ROOT
 
 if TYPE_CHECKING:
@@ -64,14 +65,14 @@ FAULTS = {
 }
 
 
-class ComposeCluster(DemoCluster):
+class ComposeCluster(LocalCluster):
     """For the demo's job: its n-th `kill` is the n-th of `faults`. The caller is in the engine's network."""
 
     def __init__(self, client_file: Path, faults: Iterable[str] = ()) -> None:
         access = load_settings(str(client_file), {}, {}).section("client")
-        super().__init__(
-            access.bootstrap_servers, (1, 2, 3), ssl=access.authority, user=access.user, password=access.password
-        )
+        super().__init__(str(client_file.parent))
+        self.bootstrap = access.bootstrap_servers
+        self._access = {"ssl": access.authority, "user": access.user, "password": access.password}
         self._faults = iter(faults)
         self._struck: dict[int, Fault] = {}
         self._docker = DockerClient().client
@@ -88,6 +89,9 @@ class ComposeCluster(DemoCluster):
                 print(f"-- broker {broker_id}", self.container(broker_id).logs(tail=30).decode(), sep="\n")
         await self.disconnect()
         self._docker.close()
+
+    def connect(self, client_id: str, **options: Any) -> Client:
+        return super().connect(client_id, **self._access, **options)
 
     def container(self, broker_id: int) -> Container:
         """Of a broker, running or not."""

@@ -9,10 +9,9 @@ from typing import Any
 import click
 import msgspec
 
-from flyq.cli.common.exit_codes import OK, UNHEALTHY
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import format_option
 from flyq.cli.common.output import JSON, Column, emit, emit_json
-from flyq.cli.root import EXIT_CODES
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import UsageError

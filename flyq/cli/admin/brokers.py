@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import format_option, parse_numbers, target_options
 from flyq.cli.common.output import JSON, Column, emit, emit_json
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import UnknownBroker
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.lazy import LazyGroup
-from flyq.cli.root import EXIT_CODES
 
 NOUNS = {
     "topics": ("flyq.cli.admin.topics:topics", "List, describe, create, alter, delete, purge topics."),

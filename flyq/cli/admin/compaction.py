@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.common.durations import short_seconds
-from flyq.cli.common.exit_codes import OK, PARTLY_FAILED
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, PARTLY_FAILED
 from flyq.cli.common.options import (
     confirm,
     dry_run_option,
@@ -19,11 +18,10 @@ from flyq.cli.common.options import (
     topics_argument,
     yes_option,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_json, note, whole
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note, short_seconds, whole
 from flyq.cli.common.results import Results, error_document
 from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.common.topic_names import topics_asked
-from flyq.cli.root import EXIT_CODES
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UnknownTopic, error_from_code
 from flyq.model.names import check_changeable

@@ -10,8 +10,7 @@ import click
 
 from flyq.cli.admin.index_rows import GAP_COLUMNS, OFFSETS_AND_TIMES, in_order, index_row, print_indexes
 from flyq.cli.admin.partitions import partition_states
-from flyq.cli.common.exit_codes import OK, UNHEALTHY
-from flyq.cli.common.lazy import LazyGroup
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import (
     confirm,
     dry_run_option,
@@ -26,7 +25,6 @@ from flyq.cli.common.options import (
 from flyq.cli.common.output import JSON, emit, emit_table, note, whole
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import UnknownIndex
 
 if TYPE_CHECKING:
@@ -35,13 +33,6 @@ if TYPE_CHECKING:
     from flyq.protocol.messages.cluster import PartitionDescription
 
 _LOOK_SECONDS = 0.5
-
-COMMANDS = {
-    "list": ("flyq.cli.admin.indexes:list_", "Density and staleness of indexes."),
-    "describe": ("flyq.cli.admin.indexes:describe", "The same, with what is not indexed and why."),
-    "verify": ("flyq.cli.admin.indexes:verify", "Compare indexes with their logs."),
-    "rebuild": ("flyq.cli.admin.indexes:rebuild", "Build indexes anew."),
-}
 
 
 kinds_option = click.option(
@@ -54,7 +45,7 @@ kinds_option = click.option(
 )
 
 
-@click.group(cls=LazyGroup, commands_at=COMMANDS, epilog=EXIT_CODES)
+@click.group(epilog=EXIT_CODES)
 def indexes() -> None:
     """What is indexed and what is not yet; checks; rebuilding."""
 
@@ -62,7 +53,7 @@ def indexes() -> None:
 # -- list, describe ---------------------------------------------------------------------------------------
 
 
-@click.command("list", epilog=EXIT_CODES)
+@indexes.command("list", epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
 @kinds_option
@@ -92,7 +83,7 @@ def list_(
         print_indexes(rows)
 
 
-@click.command(epilog=EXIT_CODES)
+@indexes.command(epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
 @kinds_option
@@ -138,7 +129,7 @@ def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIn
 # -- verify -----------------------------------------------------------------------------------------------
 
 
-@click.command(epilog=EXIT_CODES)
+@indexes.command(epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
 @kinds_option
@@ -186,7 +177,7 @@ def _faults(check: IndexCheck) -> list[dict[str, Any]]:
 # -- rebuild ----------------------------------------------------------------------------------------------
 
 
-@click.command(epilog=EXIT_CODES)
+@indexes.command(epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
 @kinds_option

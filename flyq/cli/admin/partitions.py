@@ -8,40 +8,39 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.index_rows import SECONDARY_COLUMNS, in_order, index_row, secondary_rows
-from flyq.cli.common.lazy import LazyGroup
+from flyq.cli.admin.previews import describe_time, preview_deletion
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
     format_option,
     numbers_option,
     parse_numbers,
     regex_option,
     target_options,
     topics_argument,
+    yes_option,
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_table, note, number_list, whole
+from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import topics_asked
-from flyq.cli.root import EXIT_CODES
-from flyq.model.errors import UnknownPartition
+from flyq.cli.common.topic_names import find_partitions, topics_asked
+from flyq.cli.consume.offset_spec import From, parse_offset_spec
+from flyq.host.clock import SystemClock
+from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UsageError
+from flyq.model.ids import TopicPartition
 from flyq.model.names import check_changeable
+from flyq.model.times import parse_time_ms
 from flyq.model.units import format_size
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import BrokerLog
     from flyq.client.admin.indexes import BrokerIndex
     from flyq.client.api import Client
-    from flyq.protocol.messages.cluster import PartitionDescription
-
-COMMANDS = {
-    "list": ("flyq.cli.admin.partitions:list_", "Leaders, replicas, lag, and why a partition is unhealthy."),
-    "describe": ("flyq.cli.admin.partitions:describe", "The same, with every replica's log."),
-    "list-offsets": ("flyq.cli.admin.offsets:list_offsets", "First offset, high watermark, log end."),
-    "delete-records": ("flyq.cli.admin.offsets:delete_records", "Delete the oldest records."),
-    "elect-leaders": ("flyq.cli.admin.leaders:elect_leaders", "Let first replicas lead again."),
-    "recover": ("flyq.cli.admin.leaders:recover", "Accept the loss of records to have a leader again."),
-}
+    from flyq.protocol.messages.cluster import BrokerDescription, PartitionDescription
 
 
-@click.group(cls=LazyGroup, commands_at=COMMANDS, epilog=EXIT_CODES)
+@click.group(epilog=EXIT_CODES)
 def partitions() -> None:
     """Leaders, replicas, offsets, logs of partitions; elections; delete records."""
 
@@ -49,7 +48,7 @@ def partitions() -> None:
 # -- list -------------------------------------------------------------------------------------------------
 
 
-@click.command("list", epilog=EXIT_CODES)
+@partitions.command("list", epilog=EXIT_CODES)
 @topics_argument
 @click.option("--under-replicated", is_flag=True, help="Only those with a replica that is not in sync.")
 @click.option("--under-min-isr", is_flag=True, help="Only those with too few replicas in sync for acks=all.")
@@ -142,7 +141,7 @@ async def partition_states(
 # -- describe ---------------------------------------------------------------------------------------------
 
 
-@click.command(epilog=EXIT_CODES)
+@partitions.command(epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
 @click.option("--segments", is_flag=True, help="Print each segment.")
@@ -242,3 +241,230 @@ SEGMENT_COLUMNS = (
     Column("ENTRIES", "index_entries", number=True),
     Column("SEALED", "sealed"),
 )
+
+
+@partitions.command("list-offsets", epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@click.option("--at", metavar="TIME", help="Also the first offset that is not older than TIME.")
+@regex_option
+@format_option
+@target_options
+def list_offsets(
+    target: Target, names: tuple[str, ...], numbers: str | None, at: str | None, regex: bool, form: str
+) -> None:
+    """Print the first offset, the high watermark and the log end of partitions."""
+    at_ms = None if at is None else parse_time_ms(at.removeprefix("@"), SystemClock().wall_ms())
+    if not names:
+        names, regex = (".*",), True
+    rows = run_async(_offsets(target, names, parse_numbers(numbers), at_ms, regex=regex))
+    columns = [
+        Column("TOPIC", "topic"),
+        Column("PARTITION", "partition", number=True),
+        Column("FIRST", "log_start_offset", number=True),
+        Column("HIGH WATERMARK", "high_watermark", number=True),
+        Column("LOG END", "log_end_offset", number=True),
+    ]
+    if at_ms is not None:
+        columns.append(Column("AT TIME", "offset_at_time", number=True))
+    emit(form, {"partitions": rows}, rows, columns)
+
+
+async def _offsets(
+    target: Target, names: Sequence[str], numbers: list[int] | None, at_ms: int | None, *, regex: bool
+) -> list[dict[str, Any]]:
+    async with target.connect() as client:
+        tps = await find_partitions(client, names, numbers, regex=regex)
+        admin = client.admin
+        low, high, end = [await admin.list_offsets(dict.fromkeys(tps, at)) for at in ("earliest", "latest", "log_end")]
+        timed = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
+    return [
+        {
+            "topic": tp.topic,
+            "partition": tp.partition,
+            "log_start_offset": low[tp].offset,
+            "high_watermark": high[tp].offset,
+            "log_end_offset": end[tp].offset,
+            "offset_at_time": timed[tp].offset if tp in timed and timed[tp].offset >= 0 else None,
+        }
+        for tp in tps
+    ]
+
+
+# -- delete records ---------------------------------------------------------------------------------------
+
+
+@partitions.command("delete-records", epilog=EXIT_CODES)
+@click.argument("topic")
+@click.option(
+    "-o", "--before", required=True, metavar="WHERE", help="Delete what is before: an offset N, end, or @TIME."
+)
+@numbers_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def delete_records(
+    target: Target, topic: str, before: str, numbers: str | None, dry_run: bool, yes: bool, form: str
+) -> int:
+    """Delete the oldest records of a topic's partitions."""
+    spec = parse_offset_spec(before, SystemClock().wall_ms())
+    if spec.kind not in (From.OFFSET, From.END, From.TIME) or spec.until_ms is not None:
+        raise UsageError("-o takes an offset N, end, or @TIME here")
+    chosen = parse_numbers(numbers)
+    check_changeable(topic)
+
+    async def work() -> Results:
+        async with target.connect() as client:
+            tps = await find_partitions(client, [topic], chosen, regex=False)
+            before = await _before(client, tps, spec.kind, spec.value)
+            if spec.kind is From.TIME:
+                note(f"{topic}: the cutoff is {describe_time(spec.value)}")
+            await preview_deletion(client, topic, before)
+            if not dry_run:
+                confirm(f"Delete the oldest records of {len(tps)} partitions of {topic}?", yes=yes)
+            results = Results()
+            for tp, offset in before.items():
+                await _delete(client, tp, offset, results, target.settings.timeout_ms, dry_run=dry_run)
+            return results
+
+    return run_async(work()).finish(form)
+
+
+async def _before(client: Client, tps: Sequence[TopicPartition], kind: From, value: int) -> dict[TopicPartition, int]:
+    """The first offset to keep of each partition."""
+    if kind is From.OFFSET:
+        return dict.fromkeys(tps, value)
+    ends = await client.admin.list_offsets(dict.fromkeys(tps, "latest"))
+    timed = ends if kind is From.END else await client.admin.list_offsets(dict.fromkeys(tps, value))
+    return {tp: timed[tp].offset if timed[tp].offset >= 0 else ends[tp].offset for tp in tps}
+
+
+async def _delete(
+    client: Client, tp: TopicPartition, offset: int, results: Results, timeout_ms: int, *, dry_run: bool
+) -> None:
+    if dry_run:
+        results.add(str(tp), "would be cut", before_offset=offset)
+        return
+    try:
+        start = (await client.admin.delete_records({tp: offset}, timeout_ms=timeout_ms))[tp]
+    except FlyqError as error:
+        results.add(str(tp), "cut", error, log_start_offset=None)
+    else:
+        results.add(str(tp), "cut", log_start_offset=start)
+
+
+@partitions.command("elect-leaders", epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def elect_leaders(
+    target: Target, names: tuple[str, ...], numbers: str | None, regex: bool, dry_run: bool, yes: bool, form: str
+) -> int:
+    """Let the first replica of each partition lead again, where it is live and in sync. Clients follow on their own."""
+    chosen = parse_numbers(numbers)
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            states = await partition_states(client, names, chosen, regex=regex, changing=True)
+            away = [TopicPartition(s.topic, s.partition) for s in states if s.leader != s.replicas[0]]
+            if away and not dry_run:
+                confirm(f"Move the leadership of {len(away)} of {len(states)} partitions?", yes=yes)
+            outcomes = await client.admin.elect_leaders(
+                away, timeout_ms=target.settings.timeout_ms, validate_only=dry_run, raise_errors=False
+            )
+        for state in states:
+            outcome = outcomes.get(tp := TopicPartition(state.topic, state.partition))
+            if outcome is None or (outcome.error is None and not outcome.changed):
+                results.add(str(tp), "unchanged", leader=state.replicas[0])
+            else:
+                done = "would move" if dry_run else "moved"
+                leader = state.replicas[0] if outcome.error is None else state.leader
+                results.add(str(tp), done, outcome.error, leader=leader)
+        return results
+
+    return run_async(work()).finish(form)
+
+
+@partitions.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@click.option("--broker", type=click.IntRange(0), required=True, help="Whose copy is accepted as it is.")
+@click.option("--reason", required=True, metavar="TEXT", help="Why; kept for the audit.")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def recover(
+    target: Target,
+    names: tuple[str, ...],
+    numbers: str | None,
+    broker: int,
+    reason: str,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Unclean recovery: give partitions that no replica may lead to a broker that has a copy. Acknowledged records that
+    are missing there are lost for good. Of the partitions named, those that have a leader are left as they are. Each
+    is recovered at exactly the state that is shown, or not at all; who did it, and why, is kept."""
+    if not names:
+        raise UsageError("name the topics; -r '.*' means all")
+    if not reason.strip():
+        raise UsageError("--reason must say why: it is kept for the audit")
+    chosen = parse_numbers(numbers)
+
+    async def work() -> Results:
+        async with target.connect() as client:
+            states = await partition_states(client, names, chosen, regex=regex, changing=True)
+            accepted = next((b for b in (await client.admin.describe_cluster()).brokers if b.broker_id == broker), None)
+            if accepted is None:
+                raise UnknownBroker(f"there is no broker {broker}")
+            lost = [state for state in states if state.leader is None]
+            if not lost:
+                note("all of these partitions have a leader: nothing is to be recovered")
+            elif not dry_run:
+                confirm(_question(lost, broker), yes=yes)
+            return await _recover_each(client, lost, accepted, reason, target.settings.timeout_ms, dry_run=dry_run)
+
+    return run_async(work()).finish(form)
+
+
+def _question(lost: Sequence[PartitionDescription], broker: int) -> str:
+    for state in lost:
+        for problem in state.problems:
+            note(f"{state.topic}-{state.partition}: {problem.reason}")
+    return (
+        f"Accept what broker {broker} has of {len(lost)} partitions, and lose the acknowledged records that it lacks?"
+    )
+
+
+async def _recover_each(
+    client: Client,
+    lost: Sequence[PartitionDescription],
+    broker: BrokerDescription,
+    reason: str,
+    timeout_ms: int,
+    *,
+    dry_run: bool,
+) -> Results:
+    results = Results()
+    for state in lost:
+        name = f"{state.topic}-{state.partition}"
+        try:
+            done = await client.admin.recover_partition(
+                state, broker, reason, timeout_ms=timeout_ms, validate_only=dry_run
+            )
+        except FlyqError as error:
+            results.add(name, "recovered", error, leader=None, leader_epoch=state.leader_epoch)
+        else:
+            word = "would be recovered" if dry_run else "recovered"
+            results.add(name, word, leader=done.leader, leader_epoch=done.leader_epoch)
+    return results

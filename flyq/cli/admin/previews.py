@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from flyq.cli.common.durations import short_seconds
-from flyq.cli.common.output import note
+from flyq.cli.common.output import note, short_seconds
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition

@@ -7,10 +7,10 @@ from typing import Any
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, dry_run_option, format_option, parse_configs, target_options, yes_option
 from flyq.cli.common.output import JSON, Column, emit, emit_json
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import UsageError
 from flyq.model.security import QUOTA_LIMITS
 from flyq.model.units import parse_size

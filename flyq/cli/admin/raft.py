@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
 from flyq.cli.common.output import Column, emit
 from flyq.cli.common.results import Results, error_document
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import FlyqError, NotAvailable
 
 if TYPE_CHECKING:

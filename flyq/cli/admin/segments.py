@@ -8,13 +8,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.partitions import partition_states
-from flyq.cli.common.durations import short_seconds
-from flyq.cli.common.exit_codes import OK, exit_code_of_many
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, exit_code_of_many
 from flyq.cli.common.options import format_option, numbers_option, parse_numbers, target_options
-from flyq.cli.common.output import Column, emit, note
+from flyq.cli.common.output import Column, emit, note, short_seconds
 from flyq.cli.common.results import error_document
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader, UnknownBroker, error_from_code
 from flyq.model.times import format_time_ms

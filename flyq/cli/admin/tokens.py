@@ -6,12 +6,12 @@ from typing import Any
 
 import click
 
-from flyq.cli.admin.acl_options import OPERATIONS
+from flyq.cli.admin.acls import OPERATIONS
 from flyq.cli.admin.users import one_change
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
 from flyq.cli.common.output import JSON, Column, emit, emit_json, note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
 from flyq.model.security import Operation

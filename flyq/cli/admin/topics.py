@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     confirm,
     dry_run_option,
@@ -22,7 +23,6 @@ from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, nu
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.common.topic_names import topics_asked
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import FlyqError, InternalTopic, TopicExists, UnknownTopic, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.names import is_internal

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.input import open_input
 from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
 from flyq.cli.common.output import Column, emit
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.secrets import new_password
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import FlyqError, UsageError
+from flyq.model.limits import KIB
+from flyq.model.text import Utf8Transcoder, decode_text
 from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:
@@ -27,6 +31,9 @@ password_option = click.option(
 no_password_option = click.option(
     "--no-password", is_flag=True, help="The user comes by client certificate or token only."
 )
+
+NEW_PASSWORD = "FLYQ_NEW_PASSWORD"
+_MOST = 4 * KIB
 
 
 @click.group(epilog=EXIT_CODES)
@@ -144,3 +151,39 @@ def one_change(
         return results
 
     return run_async(work())
+
+
+def new_password(path: str | None) -> str:
+    """The password for somebody: the first line of the file `path` (`-` = standard input), else from the environment,
+    else typed twice. Raises `UsageError`."""
+    if path is not None:
+        return _checked(_first_line(path), f"the file {path}" if path != "-" else "standard input")
+    if NEW_PASSWORD in os.environ:
+        return _checked(os.environ[NEW_PASSWORD].rstrip("\r\n"), NEW_PASSWORD)
+    if not sys.stdin.isatty():
+        raise UsageError(f"no password: give --password-file FILE (- = standard input) or {NEW_PASSWORD}")
+    return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+
+
+def _first_line(path: str) -> str:
+    source = open_input(path)
+    transcoder = Utf8Transcoder("the password file")
+    data = b""
+    try:
+        while b"\n" not in data and len(data) <= _MOST and (more := source.read(_MOST)):
+            data += transcoder.feed(more)
+        data += transcoder.feed(b"", final=b"\n" not in data)
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {error.strerror}") from None
+    finally:
+        if path != "-":
+            source.close()
+    return decode_text(data.partition(b"\n")[0], "the password file").rstrip("\r")
+
+
+def _checked(password: str, source: str) -> str:
+    if not password:
+        raise UsageError(f"{source} holds no password")
+    if len(password) > _MOST:
+        raise UsageError(f"{source} holds more than a password")
+    return password

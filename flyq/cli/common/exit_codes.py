@@ -24,6 +24,8 @@ MEANINGS: dict[int, str] = {
     INTERRUPTED: "interrupted",
 }
 
+EXIT_CODES = "\b\nExit codes:\n" + "\n".join(f"  {code:<4} {meaning}" for code, meaning in MEANINGS.items())
+
 _BY_ERROR: tuple[tuple[tuple[type[e.FlyqError], ...], int], ...] = (
     (
         (

@@ -20,7 +20,7 @@ class LazyGroup(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Names in the order in which they were given."""
-        return [*self._at, *sorted(self.commands)]
+        return [*self._at]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import the command."""
@@ -42,13 +42,5 @@ class LazyGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """The list of commands from the table, without importing them."""
-        rows = [
-            (name, self._at[name][1] if name in self._at else self._short(ctx, name))
-            for name in self.list_commands(ctx)
-        ]
         with formatter.section("Commands"):
-            formatter.write_dl(rows)
-
-    def _short(self, ctx: click.Context, name: str) -> str:
-        command = super().get_command(ctx, name)
-        return command.get_short_help_str(100) if command is not None else ""
+            formatter.write_dl([(name, summary) for name, (_, summary) in self._at.items()])

@@ -5,8 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from flyq.cli.common.options import matching
-from flyq.model.errors import UnknownTopic
+from flyq.cli.common.options import (
+    matching,
+)
+from flyq.model.errors import (
+    UnknownPartition,
+    UnknownTopic,
+)
+from flyq.model.ids import TopicPartition
 from flyq.model.names import is_internal
 
 if TYPE_CHECKING:
@@ -25,4 +31,20 @@ async def topics_asked(
     if not found and not none_is_fine:
         what = "topic that can be changed" if changing else "topic"
         raise UnknownTopic(f"no {what} fits the expression; flyq admin topics list shows what there is")
+    return found
+
+
+async def find_partitions(
+    client: Client, topics: Sequence[str], numbers: list[int] | None, *, regex: bool, changing: bool = False
+) -> list[TopicPartition]:
+    """The partitions of topics, as `topics_asked` finds these. Raises `UnknownTopic`, `UnknownPartition`."""
+    if regex:
+        topics = await topics_asked(client, topics, regex=True, changing=changing)
+    found = []
+    for name, topic in (await client.admin.describe_topics(topics)).items():
+        there = sorted(part.partition for part in topic.partitions)
+        missing = sorted(set(numbers or ()) - set(there))
+        if missing:
+            raise UnknownPartition(f"{name} has the partitions 0 to {len(there) - 1}, not {missing[0]}")
+        found += [TopicPartition(name, number) for number in (there if numbers is None else numbers)]
     return found

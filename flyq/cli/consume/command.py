@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import group_bytes
 from flyq.cli.common.input import argument_bytes
 from flyq.cli.common.options import (
@@ -21,20 +22,18 @@ from flyq.cli.common.options import (
 from flyq.cli.common.output import note
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.bounds import find_bounds
 from flyq.cli.consume.group import GroupEnd, check_spec, group_consumer, until_sigterm
 from flyq.cli.consume.offset_spec import From, OffsetSpec, parse_offset_spec
 from flyq.cli.consume.offsets_lines import OffsetsLines, output_lines
 from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_found
 from flyq.cli.produce.record_lines import parse_header
-from flyq.cli.root import EXIT_CODES
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import SystemClock
 from flyq.model.errors import (
     CorruptBatch,
     OffsetOutOfRange,
-    UnknownPartition,
     UnknownTopicId,
     UnsupportedCodec,
     UsageError,
@@ -218,22 +217,6 @@ async def _read_in_group(
 
         # all that is handed out is written: it counts as done
         await copy_records(client, consumer, job, {}, at_end, counter)
-
-
-async def find_partitions(
-    client: Client, topics: Sequence[str], numbers: list[int] | None, *, regex: bool, changing: bool = False
-) -> list[TopicPartition]:
-    """The partitions of topics, as `topics_asked` finds these. Raises `UnknownTopic`, `UnknownPartition`."""
-    if regex:
-        topics = await topics_asked(client, topics, regex=True, changing=changing)
-    found = []
-    for name, topic in (await client.admin.describe_topics(topics)).items():
-        there = sorted(part.partition for part in topic.partitions)
-        missing = sorted(set(numbers or ()) - set(there))
-        if missing:
-            raise UnknownPartition(f"{name} has the partitions 0 to {len(there) - 1}, not {missing[0]}")
-        found += [TopicPartition(name, number) for number in (there if numbers is None else numbers)]
-    return found
 
 
 async def copy_records(

@@ -8,15 +8,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.input import argument_bytes
 from flyq.cli.common.options import headers_option, key_option, parse_numbers, regex_option, target_options
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.consume.command import FORMAT_HELP, Job, copy_records, find_partitions
+from flyq.cli.common.topic_names import find_partitions
+from flyq.cli.consume.command import FORMAT_HELP, Job, copy_records
 from flyq.cli.consume.offset_spec import parse_offset_spec
 from flyq.cli.consume.offsets_lines import output_lines
 from flyq.cli.produce.record_lines import parse_header
-from flyq.cli.root import EXIT_CODES
 from flyq.client.records import ConsumerRecord
 from flyq.model.ids import TopicPartition
 

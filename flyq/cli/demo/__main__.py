@@ -19,15 +19,14 @@ from typing import TYPE_CHECKING
 from flyq.cli.common.exit_codes import FAILED, INTERRUPTED, OK
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import loop_factory, quiet_client
-from flyq.cli.demo.cluster import DemoCluster
 from flyq.cli.demo.files import Rebuilt, SourceFile, messages_of, source_files
 from flyq.cli.demo.outage import Kill, say
-from flyq.cli.local_cluster import LocalCluster
 from flyq.host.clock import SystemClock
 from flyq.host.temporary import temporary_folder
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB
+from flyq.testing import LocalCluster
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -116,7 +115,7 @@ def note(text: str) -> None:
         print(text, flush=True)
 
 
-async def there_and_back(cluster: DemoCluster, files: Sequence[SourceFile]) -> int:
+async def there_and_back(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
     """With a kill each way. Returns the exit code; the last line that is printed is the demo's."""
     async with cluster.connect("demo") as client:
         await client.admin.create_topics({TOPIC: {"num_partitions": PARTITIONS, "replication_factor": REPLICAS}})
@@ -165,10 +164,10 @@ async def run(root: str) -> int:
                 say(f"{REPLICAS} brokers serve at {cluster.bootstrap} after {clock.monotonic() - began:.1f} s")
                 code = await cluster.guard(there_and_back(cluster, files))
         except FlyqError:
-            print(cluster.words(), file=sys.stderr)
+            print(cluster.log_tails(), file=sys.stderr)
             raise
         if code:
-            print(cluster.words(), file=sys.stderr)
+            print(cluster.log_tails(), file=sys.stderr)
     return code
 
 

@@ -12,7 +12,7 @@ from flyq.host.clock import Clock, SystemClock
 from flyq.model.errors import FlyqError
 
 if TYPE_CHECKING:
-    from flyq.cli.demo.cluster import DemoCluster
+    from flyq.testing import LocalCluster
 
 
 class Outage:
@@ -58,7 +58,7 @@ class Kill:
     replica is in sync. An async context manager around the job; left without an error, all of that has come to pass."""
 
     def __init__(
-        self, cluster: DemoCluster, topic: str, doing: str, spare: Iterable[int] = (), clock: Clock | None = None
+        self, cluster: LocalCluster, topic: str, doing: str, spare: Iterable[int] = (), clock: Clock | None = None
     ) -> None:
         self.broker_id = -1
         self.doing = doing
@@ -100,11 +100,11 @@ class Kill:
             began, led = await self._strike(unfinished)
         finally:
             self._struck.set()
-        await self._cluster.led_by_others(self._topic, led, self.broker_id)
+        await self._cluster.wait_for_failover(self._topic, led, self.broker_id)
         await self._until_served()
         say(f"  {self.doing}: others lead and serve them; broker {self.broker_id} is started again")
         await self._cluster.restart(self.broker_id)
-        await self._cluster.in_sync(self._topic)
+        await self._cluster.wait_in_sync(self._topic)
         seconds = self._clock.monotonic() - began
         say(f"  {self.doing}: every replica is in sync again, {seconds:.1f} s after the kill")
 

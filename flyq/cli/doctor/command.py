@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from flyq.cli.common.exit_codes import OK, UNHEALTHY, UNREACHABLE
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY, UNREACHABLE
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
@@ -15,7 +15,6 @@ from flyq.cli.doctor import brokers, cluster
 from flyq.cli.doctor.bundle import files, pack
 from flyq.cli.doctor.facts import Facts, look
 from flyq.cli.doctor.finding import Finding, by_severity
-from flyq.cli.root import EXIT_CODES
 from flyq.host.filesystem import write_durably
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import UsageError

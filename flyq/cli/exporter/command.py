@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import target_options
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.cli.serving import SIGNALS
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.model.errors import ConfigError, FlyqError, UsageError

@@ -10,7 +10,7 @@ from typing import Any
 import click
 import msgspec
 
-from flyq.cli.common.exit_codes import OK, UNHEALTHY
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import dry_run_option, format_option
 from flyq.cli.common.output import JSON, Column, emit, emit_table, note
 from flyq.cli.common.terminal import json_line
@@ -23,7 +23,6 @@ from flyq.cli.log.rows import (
     record_row,
     stat_document,
 )
-from flyq.cli.root import EXIT_CODES
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import CorruptLog, UnknownPartition

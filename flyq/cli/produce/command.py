@@ -12,14 +12,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from flyq.cli.common.exit_codes import OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
+from flyq.cli.common.exit_codes import EXIT_CODES, OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
 from flyq.cli.common.input import argument_bytes, chunks, open_input
 from flyq.cli.common.options import progress_option, target_options
 from flyq.cli.common.output import FORMATS, Column, emit, note
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.produce.record_lines import LineParser, LineSplitter, input_warning, line_parser, parse_header
-from flyq.cli.root import EXIT_CODES
 from flyq.model.errors import (
     DeserializeError,
     FlyqError,

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import format_option, regex_option, target_options
 from flyq.cli.common.output import JSON, emit_json
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
 from flyq.cli.top.sample import Asked, Sample, take_sample
 from flyq.cli.top.screen import print_once, room, screen
 from flyq.cli.top.view import SORTS, THROUGHPUT, cut, view

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.durations import short_seconds
-from flyq.cli.common.output import Column, emit_table, make_table, number_list, shown
+from flyq.cli.common.output import Column, emit_table, make_table, number_list, short_seconds, shown
 from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:

@@ -6,9 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from flyq.app.broker import parse_advertised
-from flyq.app.config import load_config, load_settings
+from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_cluster import parse_member
-from flyq.app.config_sources import parse_toml
 from flyq.app.new_cluster import parse_broker
 from flyq.cli.admin.groups.offset_files import csv_text, json_document, parse_offsets
 from flyq.cli.common import record_format

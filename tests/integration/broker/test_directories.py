@@ -14,7 +14,7 @@ import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
 from flyq.broker.monitoring.health import not_healthy
-from flyq.cli.data_reset import empty_data_folder
+from flyq.cli.dev import empty_data_folder
 from flyq.client.api import Client
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import limits

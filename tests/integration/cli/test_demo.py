@@ -12,12 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli import local_cluster
 from flyq.cli.common.runtime import loop_factory
 from flyq.cli.demo import __main__
 from flyq.cli.demo.files import source_files, split_lines
-from flyq.cli.local_cluster import LocalCluster
 from flyq.model.errors import FlyqError
+from flyq.testing import LocalCluster
 from tests.support.commands import environment, read_line
 from tests.support.source_tree import source_tree
 
@@ -75,7 +74,7 @@ def test_brokers_that_do_not_start_are_told(
     broken = tmp_path / "python"
     broken.write_text("#!/bin/sh\necho out of order >&2\nexit 7\n")
     broken.chmod(0o755)
-    monkeypatch.setattr(local_cluster.sys, "executable", str(broken))
+    monkeypatch.setattr("sys.executable", str(broken))
     assert __main__.main() == 1
     err = capfd.readouterr().err
     assert re.search(r"demo: error: broker \d ended by itself with exit code 7", err)
@@ -90,7 +89,7 @@ async def test_a_broker_that_ends_by_itself_ends_the_work(tmp_path: Path) -> Non
             [broker] = [pid for pid in children_of(os.getpid()) if f"{tmp_path}/1/flyq.toml" in command_line(pid)]
             os.kill(broker, signal.SIGKILL)
             await cluster.guard(asyncio.sleep(3600))
-    assert "-- broker 1\n" in cluster.words() and "ready" in cluster.words()
+    assert "-- broker 1\n" in cluster.log_tails() and "ready" in cluster.log_tails()
 
 
 def command_line(pid: int) -> list[str]:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli import data_reset
-from flyq.cli.data_reset import LOCK, MARK, empty_data_folder
+from flyq.cli import dev
+from flyq.cli.dev import LOCK, MARK, empty_data_folder
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
 from flyq.raft.store.store import STANDALONE_FILE
@@ -59,7 +59,7 @@ def test_names_are_those_of_the_storage() -> None:
     written = {ballast.BALLAST_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, FOLDER_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE}
-    assert written == data_reset._FILES
+    assert written == dev._FILES
 
 
 def test_nothing_there_is_fine(tmp_path: Path) -> None:

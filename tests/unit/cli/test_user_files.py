@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from flyq.app.config import load_settings
-from flyq.app.config_sources import parse_toml
+from flyq.app.config import load_settings, parse_toml
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, parse_offsets
-from flyq.cli.common.secrets import new_password
+from flyq.cli.admin.users import new_password
 from flyq.cli.produce.record_lines import line_parser, parse_json
 from flyq.model.errors import ConfigError, UsageError
 

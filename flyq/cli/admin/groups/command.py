@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.common.durations import short_seconds
+from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, json_document, parse_offsets, read_file
+from flyq.cli.admin.groups.offset_plan import Goal, To
+from flyq.cli.admin.groups.view import info_error
+from flyq.cli.admin.previews import describe_time
+from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import (
     group_bytes,
     groups_asked,
@@ -17,33 +22,37 @@ from flyq.cli.common.group_names import (
     unknown_group,
     unknown_member,
 )
-from flyq.cli.common.lazy import LazyGroup
-from flyq.cli.common.options import confirm, dry_run_option, format_option, regex_option, target_options, yes_option
-from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table
+from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
+    format_option,
+    numbers_option,
+    parse_numbers,
+    regex_option,
+    target_options,
+    yes_option,
+)
+from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note, short_seconds
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.root import EXIT_CODES
+from flyq.cli.common.topic_names import find_partitions
 from flyq.host.clock import SystemClock
-from flyq.model.errors import FlyqError, UnknownGroup, UsageError, error_from_code
+from flyq.model.errors import ConfigError, UnknownGroup, UsageError
+from flyq.model.ids import TopicPartition
+from flyq.model.times import parse_time_ms
+from flyq.model.units import parse_duration_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.protocol.messages.offset import GroupInfo, GroupListing
 
-COMMANDS = {
-    "list": ("flyq.cli.admin.groups.command:list_", "All groups: state, members, partitions, coordinator."),
-    "describe": ("flyq.cli.admin.groups.command:describe", "Members, assignment, offsets, lag in records and seconds."),
-    "delete": ("flyq.cli.admin.groups.command:delete", "Delete groups without members, with their offsets."),
-    "remove-members": ("flyq.cli.admin.groups.command:remove_members", "Take members out of a group."),
-    "reset-offsets": ("flyq.cli.admin.groups.reset:reset_offsets", "Let groups go on elsewhere."),
-    "export-offsets": ("flyq.cli.admin.groups.import_export:export_offsets", "Write committed offsets as CSV or JSON."),
-    "import-offsets": ("flyq.cli.admin.groups.import_export:import_offsets", "Commit the offsets of such a file."),
-}
 
 groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROUP...")
 
+_LARGEST = 2**62
 
-@click.group(cls=LazyGroup, commands_at=COMMANDS, epilog=EXIT_CODES)
+
+@click.group(epilog=EXIT_CODES)
 def groups() -> None:
     """Consumer groups: members, offsets, lag.
 
@@ -54,7 +63,7 @@ def groups() -> None:
 # -- list -------------------------------------------------------------------------------------------------
 
 
-@click.command("list", epilog=EXIT_CODES)
+@groups.command("list", epilog=EXIT_CODES)
 @click.argument("names", nargs=-1, metavar="[GROUP]...")
 @regex_option
 @format_option
@@ -97,7 +106,7 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
 # -- describe ---------------------------------------------------------------------------------------------
 
 
-@click.command(epilog=EXIT_CODES)
+@groups.command(epilog=EXIT_CODES)
 @groups_argument
 @click.option("--members", is_flag=True, help="Only the members.")
 @click.option("--offsets", is_flag=True, help="Only the offsets.")
@@ -155,13 +164,6 @@ async def infos_asked(client: Client, names: Sequence[str], *, regex: bool) -> l
     return list((await GroupCalls.of(client.admin).describe(expected)).values())
 
 
-def info_error(info: GroupInfo) -> FlyqError | None:
-    """What hinders describing it."""
-    if info.error == UnknownGroup.code:
-        return unknown_group(info.group)
-    return error_from_code(info.error, info.message, info.details) if info.error else None
-
-
 def _of_groups(documents: Iterable[Mapping[str, Any]], what: str) -> Iterable[dict[str, Any]]:
     for document in documents:
         for row in document[what]:
@@ -211,7 +213,7 @@ OFFSET_COLUMNS = (
 # -- delete -----------------------------------------------------------------------------------------------
 
 
-@click.command(epilog=EXIT_CODES)
+@groups.command(epilog=EXIT_CODES)
 @groups_argument
 @regex_option
 @click.option("--if-exists", is_flag=True, help="A group that is not there is no error.")
@@ -257,7 +259,7 @@ def _named(groups: Sequence[bytes]) -> str:
 # -- remove-members ---------------------------------------------------------------------------------------
 
 
-@click.command("remove-members", epilog=EXIT_CODES)
+@groups.command("remove-members", epilog=EXIT_CODES)
 @click.argument("name", metavar="GROUP")
 @click.argument("members", nargs=-1, metavar="[MEMBER]...")
 @click.option("--all", "everyone", is_flag=True, help="All members.")
@@ -297,3 +299,195 @@ def remove_members(
         return results
 
     return run_async(work()).finish(form)
+
+
+@groups.command("reset-offsets", epilog=EXIT_CODES)
+@click.argument("name", metavar="GROUP")
+@click.argument("topics", nargs=-1, metavar="[TOPIC]...")
+@numbers_option
+@click.option("--to-earliest", is_flag=True, help="The first record that is there.")
+@click.option("--to-latest", is_flag=True, help="Behind the last record.")
+@click.option("--to-offset", type=click.IntRange(0, _LARGEST), metavar="N", help="This offset in every partition.")
+@click.option("--shift-by", type=click.IntRange(-_LARGEST, _LARGEST), metavar="N", help="N records on, or back (-N).")
+@click.option("--by-duration", metavar="DURATION", help="The first record that is not older: 90m, 1h, 7d.")
+@click.option("--to-datetime", metavar="TIME", help="The first record that is not older than TIME.")
+@click.option("--from-file", metavar="FILE", help="What FILE says of GROUP (see export-offsets); - is standard input.")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def reset_offsets(
+    target: Target,
+    name: str,
+    topics: tuple[str, ...],
+    numbers: str | None,
+    to_earliest: bool,
+    to_latest: bool,
+    to_offset: int | None,
+    shift_by: int | None,
+    by_duration: str | None,
+    to_datetime: str | None,
+    from_file: str | None,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    """Let GROUP go on elsewhere in the partitions of TOPICs; none named = wherever it has committed. Only without
+    members; a group that is not there is made when TOPICs are named. What the log does not have becomes its start or
+    end.
+
+    Look first with --dry-run: the brokers check everything, and nothing is changed. With -r, GROUP and TOPICs are
+    expressions.
+    """
+    from flyq.cli.admin.groups.offset_moves import finish
+
+    goals = [
+        Goal(To.EARLIEST) if to_earliest else None,
+        Goal(To.LATEST) if to_latest else None,
+        None if to_offset is None else Goal(To.OFFSET, to_offset),
+        None if shift_by is None else Goal(To.SHIFT, shift_by),
+        None if by_duration is None else Goal(To.TIME, _ago(by_duration)),
+        None
+        if to_datetime is None
+        else Goal(To.TIME, parse_time_ms(to_datetime.removeprefix("@"), SystemClock().wall_ms())),
+        None if from_file is None else Goal(To.FILE),
+    ]
+    chosen = [goal for goal in goals if goal is not None]
+    if len(chosen) != 1:
+        raise UsageError(
+            "say where to: one of --to-earliest, --to-latest, --to-offset, --shift-by, --by-duration, --to-datetime, "
+            "--from-file"
+        )
+    if chosen[0].kind is To.TIME:
+        note(f"the target time is {describe_time(chosen[0].value)}")
+    offsets = parse_offsets(read_file(from_file)) if from_file is not None else None
+    work = _work(
+        target, name, topics, parse_numbers(numbers), chosen[0], offsets, regex=regex, dry_run=dry_run, yes=yes
+    )
+    return finish(run_async(work), form)
+
+
+def _ago(duration: str) -> int:
+    try:
+        return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, months_plausible=True)))
+    except ConfigError as error:
+        raise UsageError(f"--by-duration: {error.message}") from None
+
+
+async def _work(
+    target: Target,
+    name: str,
+    topics: Sequence[str],
+    numbers: list[int] | None,
+    goal: Goal,
+    offsets: Sequence[FileOffset] | None,
+    *,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+) -> Results:
+    from flyq.cli.admin.groups.offset_moves import carry_out, plan_file, plan_goal, topics_of
+
+    async with target.connect() as client:
+        known = [listing.group for listing in await client.admin.list_groups()] if regex else []
+        groups = groups_asked([name], known, regex=regex)
+        if not groups:
+            raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
+        there = await topics_of(client)
+        chosen = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
+        if offsets is not None:
+            keep = None if chosen is None else frozenset(chosen)
+            wanted = {group: _of_file(offsets, group, keep, numbers) for group in groups}
+            plans = await plan_file(client, wanted, there)
+        else:
+            plans = await plan_goal(client, groups, chosen, numbers, goal, there)
+        return await carry_out(client, plans, there, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)
+
+
+def _of_file(
+    offsets: Sequence[FileOffset], group: bytes, keep: frozenset[TopicPartition] | None, numbers: list[int] | None
+) -> list[FileOffset]:
+    """What a file says of the group. Raises `UsageError` when that is nothing."""
+    found = [
+        at
+        for at in offsets
+        if at.group in (None, group)
+        and (keep is None or TopicPartition(at.topic, at.partition) in keep)
+        and (numbers is None or at.partition in numbers)
+    ]
+    if not found:
+        raise UsageError("the file has no offsets of this group for these partitions")
+    return found
+
+
+@groups.command("export-offsets", epilog=EXIT_CODES)
+@groups_argument
+@regex_option
+@click.option("--format", "form", type=click.Choice(("csv", JSON)), default="csv", show_default=True)
+@target_options
+def export_offsets(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+    """Write the committed offsets of GROUPs to standard output. import-offsets and reset-offsets --from-file read
+    them, here or in another cluster."""
+    offsets, results = run_async(_export(target, names, regex=regex))
+    if form == JSON:
+        emit_json(json_document(offsets))
+    else:
+        sys.stdout.write(csv_text(offsets))
+    return results.finish_quietly()
+
+
+async def _export(target: Target, names: tuple[str, ...], *, regex: bool) -> tuple[list[FileOffset], Results]:
+    from flyq.cli.admin.groups.offset_moves import current_of, topics_of
+
+    results = Results()
+    offsets: list[FileOffset] = []
+    async with target.connect() as client:
+        infos = await infos_asked(client, names, regex=regex)
+        topics = await topics_of(client)
+    for info in infos:
+        results.add(id_text(info.group), "exported", info_error(info))
+        offsets += [
+            FileOffset(info.group, tp.topic, tp.partition, now.offset, now.metadata)
+            for tp, now in sorted(current_of(info, topics).items())
+        ]
+    return offsets, results
+
+
+@groups.command("import-offsets", epilog=EXIT_CODES)
+@click.argument("file")
+@click.argument("names", nargs=-1, metavar="[GROUP]...")
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def import_offsets(
+    target: Target, file: str, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str
+) -> int:
+    """Commit the offsets of FILE (- is standard input): of all its groups, or only of GROUPs. Groups that are not there
+    are made; none may have members. What the log does not have becomes its start or end."""
+    from flyq.cli.admin.groups.offset_moves import finish
+
+    wanted: dict[bytes, list[FileOffset]] = {}
+    for at in parse_offsets(read_file(file)):
+        if at.group is None:
+            raise UsageError("the file does not say of which group its offsets are; see reset-offsets --from-file")
+        wanted.setdefault(at.group, []).append(at)
+    if names:
+        asked = groups_asked(names, wanted, regex=regex)
+        missing = [group for group in asked if group not in wanted]
+        if missing or not asked:
+            raise UsageError(f"the file has no offsets of {id_text(missing[0]) if missing else 'such a group'}")
+        wanted = {group: wanted[group] for group in asked}
+    return finish(run_async(_import(target, wanted, dry_run=dry_run, yes=yes)), form)
+
+
+async def _import(target: Target, wanted: dict[bytes, list[FileOffset]], *, dry_run: bool, yes: bool) -> Results:
+    from flyq.cli.admin.groups.offset_moves import carry_out, plan_file, topics_of
+
+    async with target.connect() as client:
+        topics = await topics_of(client)
+        plans = await plan_file(client, wanted, topics)
+        return await carry_out(client, plans, topics, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flyq.cli.admin.groups.command import info_error
 from flyq.cli.admin.groups.offset_files import FileOffset
 from flyq.cli.admin.groups.offset_plan import Bounds, Current, Goal, Move, To, plan
+from flyq.cli.admin.groups.view import info_error
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note

@@ -6,16 +6,21 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.group_names import id_text, member_text
+from flyq.cli.common.group_names import (
+    id_text,
+    member_text,
+    unknown_group,
+)
 from flyq.cli.common.results import error_document
 from flyq.client.admin.group_calls import GroupCalls
 from flyq.client.consumer.offset_lag import OffsetLag
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, UnknownGroup, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.protocol.messages.offset import GroupInfo, MemberInfo
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.protocol.messages.offset import GroupInfo
 
 _STANDING_SECONDS = 3.0
 """Partitions whose leader does not answer are not waited for any longer."""
@@ -182,3 +187,10 @@ def ranges(numbers: Sequence[int]) -> str:
         else:
             found.append([number, number])
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in found) or "-"
+
+
+def info_error(info: GroupInfo) -> FlyqError | None:
+    """What hinders describing it."""
+    if info.error == UnknownGroup.code:
+        return unknown_group(info.group)
+    return error_from_code(info.error, info.message, info.details) if info.error else None

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.cli.exporter.metrics import snapshots
-from flyq.cli.exporter.names import ALL, SECTIONS
+from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
 from flyq.cli.exporter.snapshot import Look, Position, chosen
 from flyq.cli.top.sample import Sample
 from flyq.model.errors import UsageError

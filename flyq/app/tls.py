@@ -10,13 +10,15 @@ import asyncio
 import datetime
 import logging
 import threading
+from collections.abc import Callable
 
 import msgspec
 
-from flyq.app.config import ListenSection
+from flyq.app.config import BrokerConfig, ListenSection
 from flyq.app.peers import PeerCertificateCheck, read_tls_files
-from flyq.host.clock import Clock
+from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError
 from flyq.protocol.messages.broker import CertificateInfo
 from flyq.security.tls.port_tls import PortFiles, PortTls, load_port_tls
@@ -87,3 +89,24 @@ class ClientPortTls:
             load_port_tls(self._files, certificate),
             CertificateInfo("client", subject, round(end.timestamp() * 1000)),
         )
+
+
+def check_tls_files(config: BrokerConfig, warn: Callable[[str], None]) -> None:
+    """Load the certificates and keys as a starting broker does.
+
+    Args:
+        config: The broker's configuration.
+        warn: Called if none of the files exists, as when a configuration is checked on another machine.
+
+    Raises:
+        ConfigError: The broker would not start, or other brokers would reject it.
+    """
+    fs, clock, listen = OsFileSystem(), SystemClock(), config.listen
+    peer = PeerCertificateCheck(config, fs, clock)
+    paths = sorted(set(filter(None, (*peer.paths, listen.certificate, listen.key, listen.client_authority))))
+    if paths and not any(map(fs.exists, paths)):
+        warn(f"warning: TLS files not found, so not checked; the broker needs them to start: {', '.join(paths)}")
+        return
+    peer.check()
+    if listen.certificate:
+        ClientPortTls(listen, fs, clock, peer)

@@ -1,0 +1,5 @@
+"""Helpers for running tests against real brokers."""
+
+from flyq.testing.cluster import LocalCluster
+
+__all__ = ["LocalCluster"]

@@ -1,0 +1,223 @@
+"""A new cluster of broker processes on this machine, for as long as a command runs: started, killed, started again."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import os
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from flyq.app.new_cluster import make_plan, write_cluster
+from flyq.host.child import Child, last_lines
+from flyq.host.clock import Clock, SystemClock
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.ports import free_ports
+from flyq.model.errors import FlyqError, NotAvailable
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.protocol.messages.cluster import PartitionDescription
+
+T = TypeVar("T")
+
+_LOG_LINES = 15
+"""Lines of each broker's log that are shown when something went wrong."""
+
+_WAIT_SECONDS = 60.0
+_PAUSE = 0.05
+_REQUEST_MS = 5_000
+
+
+class LocalCluster:
+    """A temporary cluster of broker processes on loopback, without client authentication.
+
+    Use it with `async with`. Entering starts the brokers and waits until all are registered; leaving kills them.
+    Methods that wait raise `NotAvailable` after 60 seconds.
+
+    Args:
+        directory: An empty directory for configuration, data and logs. The caller removes it.
+        size: Number of brokers: 1, 3 or 5.
+        clock: Time source; the system clock by default.
+
+    Attributes:
+        ids: The broker IDs, starting at 1.
+        bootstrap: The bootstrap servers, set on entry.
+    """
+
+    def __init__(self, directory: str, size: int = 3, *, clock: Clock | None = None) -> None:
+        self.ids = list(range(1, size + 1))
+        self.bootstrap = ""
+        self._directory = directory
+        self._clock = clock or SystemClock()
+        self._admin: Client | None = None
+        self._running: dict[int, Child] = {}
+        self._watchers: set[asyncio.Task[None]] = set()
+        self._ended: asyncio.Future[FlyqError] | None = None
+
+    async def __aenter__(self) -> LocalCluster:
+        self._ended = asyncio.get_running_loop().create_future()
+        try:
+            await self.guard(self._start_all())
+        except BaseException:
+            await self._close()
+            raise
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._close()
+
+    async def _start_all(self) -> None:
+        ports = free_ports(3 * len(self.ids))
+        brokers = [
+            f"{number}@127.0.0.1:{client}:{peer}:{raft}"
+            for number, client, peer, raft in zip(self.ids, ports[::3], ports[1::3], ports[2::3], strict=True)
+        ]
+        plan = make_plan(brokers, security=False)
+        now = datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
+        write_cluster(OsFileSystem(), self._directory, plan, now)
+        self.bootstrap = plan.bootstrap_servers
+        for broker_id in self.ids:
+            await self.launch(broker_id)
+        await self.connected()
+
+    async def _close(self) -> None:
+        """Kill all remaining processes, even if killing one fails."""
+        watchers, children = list(self._watchers), list(self._running.values())
+        for watcher in watchers:
+            watcher.cancel()
+        self._running.clear()
+        await asyncio.gather(*(child.kill() for child in children), *watchers, return_exceptions=True)
+        await self.disconnect()
+
+    async def launch(self, broker_id: int) -> None:
+        """Start a stopped broker without waiting. The caller's `FLYQ_*` variables are not passed on."""
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
+        command = [sys.executable, "-m", "flyq", "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
+        try:
+            child = await Child.start(command, self._log(broker_id), environment)
+        except OSError as error:
+            raise FlyqError(f"broker {broker_id} could not be started: {error}") from error
+        self._running[broker_id] = child
+        watcher = asyncio.ensure_future(self._watch(broker_id, child))
+        self._watchers.add(watcher)
+        watcher.add_done_callback(self._watchers.discard)
+
+    async def _watch(self, broker_id: int, child: Child) -> None:
+        """Make `guard` fail if the broker exits unexpectedly."""
+        code = await child.wait()
+        if self._running.get(broker_id) is child and self._ended is not None and not self._ended.done():
+            del self._running[broker_id]
+            self._ended.set_result(FlyqError(f"broker {broker_id} ended by itself with exit code {code}"))
+
+    async def kill(self, broker_id: int) -> None:
+        """Kill a running broker with SIGKILL."""
+        await self._running.pop(broker_id).kill()
+
+    async def guard(self, work: Coroutine[Any, Any, T]) -> T:
+        """Return the result of `work`, or cancel it and raise `FlyqError` if a broker exits unexpectedly."""
+        assert self._ended is not None
+        task = asyncio.ensure_future(work)
+        try:
+            await asyncio.wait((task, self._ended), return_when=asyncio.FIRST_COMPLETED)
+            if not task.done():
+                raise self._ended.result()
+            return task.result()
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    def log_tails(self) -> str:
+        """The end of each broker's log."""
+        parts = []
+        for broker_id in self.ids:
+            parts += [f"-- broker {broker_id}", *last_lines(self._log(broker_id), _LOG_LINES)]
+        return "\n".join(parts)
+
+    def _log(self, broker_id: int) -> str:
+        return f"{self._directory}/{broker_id}/broker.log"
+
+    def connect(self, client_id: str, **options: Any) -> Client:
+        """Return a new client for this cluster; `options` are those of `flyq.connect`."""
+        from flyq.client.api import connect
+
+        return connect(self.bootstrap, client_id=client_id, **options)
+
+    async def connected(self) -> None:
+        """Wait until all brokers are registered."""
+
+        async def answered() -> bool:
+            client = self.connect("local-cluster", request_timeout_ms=_REQUEST_MS, connect_timeout_ms=_REQUEST_MS)
+            await client.start()
+            self._admin = client
+            return True
+
+        await self._until(answered, "a broker answers")
+        await self._until(self._all_serve, "all brokers are registered")
+
+    async def disconnect(self) -> None:
+        """Close the internal admin client."""
+        if self._admin is not None:
+            await self._admin.aclose()
+
+    async def restart(self, broker_id: int) -> None:
+        """Start a killed broker and wait until its new incarnation is registered."""
+        before = (await self._brokers()).get(broker_id, 0)
+        await self.launch(broker_id)
+
+        async def registered() -> bool:
+            return (await self._brokers()).get(broker_id, before) != before
+
+        await self._until(registered, f"broker {broker_id} is back")
+
+    async def _until(self, done: Callable[[], Awaitable[bool]], what: str) -> None:
+        """Poll until `done` returns true."""
+        deadline = self._clock.monotonic() + _WAIT_SECONDS
+        last: FlyqError | None = None
+        while True:
+            try:
+                if await done():
+                    return
+            except FlyqError as error:
+                last = error
+            if self._clock.monotonic() > deadline:
+                why = f": {last.message}" if last is not None else ""
+                raise NotAvailable(f"not within {_WAIT_SECONDS:g} s: {what}{why}")
+            await asyncio.sleep(_PAUSE)
+
+    async def _all_serve(self) -> bool:
+        return set(await self._brokers()) == set(self.ids)
+
+    async def _brokers(self) -> dict[int, int]:
+        """The incarnation (B1) of each unfenced broker."""
+        assert self._admin is not None
+        described = await self._admin.admin.describe_cluster()
+        return {broker.broker_id: broker.incarnation for broker in described.brokers if not broker.fenced}
+
+    async def partitions(self, topic: str) -> list[PartitionDescription]:
+        """State of the topic's partitions, in order."""
+        assert self._admin is not None
+        return await self._admin.admin.describe_partitions([topic])
+
+    async def wait_for_failover(self, topic: str, partitions: Iterable[int], broker_id: int) -> None:
+        """Wait until each of these partitions has a leader that is not this broker."""
+        wanted = set(partitions)
+
+        async def moved() -> bool:
+            states = await self.partitions(topic)
+            return all(state.leader not in (None, broker_id) for state in states if state.partition in wanted)
+
+        await self._until(moved, f"others lead the partitions of broker {broker_id}")
+
+    async def wait_in_sync(self, topic: str) -> None:
+        """Wait until every replica of the topic is in sync and every partition has a leader."""
+
+        async def whole() -> bool:
+            states = await self.partitions(topic)
+            return all(state.leader is not None and set(state.isr) == set(state.replicas) for state in states)
+
+        await self._until(whole, "every replica is in sync")
