@@ -21,7 +21,7 @@ from flyq.app.config import (
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, yes_option
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.serving import broker_of_this_process, serve_until_stopped
+from flyq.cli.serving import create_broker, serve_until_stopped
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.temporary import temporary_folder
@@ -79,7 +79,7 @@ def dev(port: int, data_dir: str | None, topics: tuple[str, ...], reset: bool, y
 
 
 async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, temporary: bool) -> None:
-    broker = broker_of_this_process(config)
+    broker = create_broker(config)
 
     async def started() -> None:
         if topics:

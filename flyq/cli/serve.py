@@ -11,7 +11,7 @@ from flyq.app.tls import check_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import run_async
-from flyq.cli.serving import broker_of_this_process, serve_until_stopped
+from flyq.cli.serving import create_broker, serve_until_stopped
 
 
 @click.command(epilog=EXIT_CODES)
@@ -51,7 +51,7 @@ def serve(
 
 
 async def _run(config: BrokerConfig) -> None:
-    broker = broker_of_this_process(config)
+    broker = create_broker(config)
 
     async def started() -> None:
         note(f"FlyQ is ready at {broker.address}")

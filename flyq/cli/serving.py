@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
-def broker_of_this_process(config: BrokerConfig) -> Broker:
+def create_broker(config: BrokerConfig) -> Broker:
     """A broker, not started, with the process set up for it: logging, open files, the garbage collector."""
     gc.disable()  # what modules make stays for ever: the collector need not look at it, now or in any later pause
     try:

@@ -109,7 +109,7 @@ async def test_the_demos_job_while_containers_are(
     source_tree(tmp_path, 500, lines=200)
     files = list(source_files(str(tmp_path)))
     async with deployed.cluster(*faults) as cluster:
-        assert await __main__.there_and_back(cluster, files) == 0
+        assert await __main__.round_trip(cluster, files) == 0
         async with cluster.connect("test") as client:
             await client.admin.delete_topics([__main__.TOPIC])
     out = capfd.readouterr().out

@@ -18,10 +18,10 @@ from flyq.cli.common.options import (
     topics_argument,
     yes_option,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_json, note, short_seconds, whole
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note, short_seconds, to_dict
 from flyq.cli.common.results import Results, error_document
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UnknownTopic, error_from_code
 from flyq.model.names import check_changeable
@@ -58,7 +58,7 @@ def describe(
 
     async def work() -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
         async with target.connect() as client:
-            wanted = await topics_asked(client, names, regex=regex) if names else None
+            wanted = await select_topics(client, names, regex=regex) if names else None
             found, silent = await _copies(client, wanted)
             return _chosen(found, parse_numbers(numbers), parse_numbers(brokers, "--broker")), silent
 
@@ -98,7 +98,7 @@ def _chosen(
 
 def _row(one: BrokerCompaction) -> dict[str, Any]:
     info = one.info
-    fields = whole(info)
+    fields = to_dict(info)
     failed = error_from_code(info.error, info.message, info.details) if info.error else None
     for name in ("error", "message", "details", "topic", "partition"):
         del fields[name]
@@ -120,7 +120,7 @@ def _pass(done: CompactionPass | None) -> dict[str, Any] | None:
         return None
     moved = done.read_bytes + done.written_bytes
     return {
-        **whole(done),
+        **to_dict(done),
         "reclaimed_bytes": done.size_before - done.size_after,
         "removed_records": done.records_before - done.records_after,
         "throughput": round(moved * 1000 / done.took_ms) if done.took_ms else None,
@@ -197,7 +197,7 @@ def run(
 
     async def work() -> tuple[list[CompactionOutcome], dict[int, FlyqError]]:
         async with target.connect() as client:
-            wanted = await topics_asked(client, names, regex=regex, changing=True) if names else None
+            wanted = await select_topics(client, names, regex=regex, changing=True) if names else None
             for name in wanted or ():
                 check_changeable(name)
             if wanted is None and not dry_run:

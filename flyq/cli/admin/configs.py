@@ -22,7 +22,7 @@ from flyq.cli.common.options import (
 from flyq.cli.common.output import Column, emit
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.common.topic_names import select_topics
 from flyq.model.errors import FlyqError, UsageError, error_from_code
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 
@@ -61,7 +61,7 @@ def describe_configs(
         async with target.connect() as client:
             if cluster_wide:
                 return {CLUSTER: await client.admin.describe_cluster_configs()}, results
-            wanted = await topics_asked(client, names, regex=regex)
+            wanted = await select_topics(client, names, regex=regex)
             topics = await client.admin.describe_topics(wanted, raise_errors=False)
         for name in wanted:
             topic = topics[name]
@@ -132,7 +132,7 @@ def alter_configs(
                 errors[CLUSTER] = await _alter_cluster(client, values, removed, timeout_ms, dry_run=dry_run)
             else:
                 spec = {"set": values, "remove": list(removed)}
-                changes = dict.fromkeys(await topics_asked(client, names, regex=regex, changing=True), spec)
+                changes = dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec)
                 outcomes = await client.admin.alter_topics(
                     changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
                 )

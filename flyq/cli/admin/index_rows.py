@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.output import Column, emit_table, whole
+from flyq.cli.common.output import Column, emit_table, to_dict
 from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 
@@ -25,7 +25,7 @@ def in_order(found: Iterable[BrokerIndex]) -> list[BrokerIndex]:
 
 def index_row(found: BrokerIndex) -> dict[str, Any]:
     """An index of a replica; `health` is `ok`, `stale` or an error's message."""
-    row = {"broker": found.broker_id} | whole(found.index)
+    row = {"broker": found.broker_id} | to_dict(found.index)
     return row | {"health": row["message"] if row["error"] else "ok" if not row["gap_count"] else "stale"}
 
 

@@ -22,7 +22,7 @@ from flyq.cli.common.options import (
     topics_argument,
     yes_option,
 )
-from flyq.cli.common.output import JSON, emit, emit_table, note, whole
+from flyq.cli.common.output import JSON, emit, emit_table, note, to_dict
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UnknownIndex
@@ -167,7 +167,7 @@ def verify(
 
 
 def _faults(check: IndexCheck) -> list[dict[str, Any]]:
-    rows = [whole(fault) for fault in check.faults]
+    rows = [to_dict(fault) for fault in check.faults]
     if check.error is not None:
         reason = f"not checked to the end: {check.error.message}"
         rows.append({"from_offset": None, "to_offset": None, "size": None, "reason": reason})

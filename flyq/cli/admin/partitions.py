@@ -21,10 +21,10 @@ from flyq.cli.common.options import (
     topics_argument,
     yes_option,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_table, note, number_list, whole
+from flyq.cli.common.output import JSON, Column, emit, emit_table, note, number_list, to_dict
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import find_partitions, topics_asked
+from flyq.cli.common.topic_names import find_partitions, select_topics
 from flyq.cli.consume.offset_spec import From, parse_offset_spec
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UsageError
@@ -125,7 +125,7 @@ async def partition_states(
 ) -> list[PartitionDescription]:
     """Of topics by name or expression (none = all but FlyQ's own). Raises `UnknownTopic`, `UnknownPartition`, and
     `InternalTopic` for what is `changing` them."""
-    wanted = await topics_asked(client, names, regex=regex, changing=changing) if names else None
+    wanted = await select_topics(client, names, regex=regex, changing=changing) if names else None
     if changing:
         for name in wanted or ():
             check_changeable(name)
@@ -153,10 +153,10 @@ def describe(
 ) -> None:
     """Print partitions with how far each replica is, why they are unhealthy, and log and indexes on each broker."""
     states, logs, found = run_async(_described(target, names, parse_numbers(numbers), segments=segments, regex=regex))
-    rows: list[dict[str, Any]] = [{"broker": each.broker_id, **whole(each.log)} for each in logs]
+    rows: list[dict[str, Any]] = [{"broker": each.broker_id, **to_dict(each.log)} for each in logs]
     indexes = [index_row(index) for index in found]
     if form == JSON:
-        document = {"states": [whole(state) for state in states], "partitions": rows}
+        document = {"states": [to_dict(state) for state in states], "partitions": rows}
         emit(form, document | {"indexes": [{**row, "gaps": None} for row in indexes]}, (), ())
     elif segments:
         emit_table([{**row, **segment} for row in rows for segment in row["segments"]], SEGMENT_COLUMNS)

@@ -22,7 +22,7 @@ from flyq.cli.common.options import (
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, number_list
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.common.topic_names import select_topics
 from flyq.model.errors import FlyqError, InternalTopic, TopicExists, UnknownTopic, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.names import is_internal
@@ -106,7 +106,7 @@ def describe(target: Target, names: tuple[str, ...], regex: bool, form: str) -> 
 
 async def _describe(target: Target, names: Sequence[str], *, regex: bool) -> list[TopicDescription]:
     async with target.connect() as client:
-        wanted = await topics_asked(client, names, regex=regex)
+        wanted = await select_topics(client, names, regex=regex)
         found = await client.admin.describe_topics(wanted, raise_errors=False)
         return [found[name] for name in wanted if name in found]
 
@@ -226,7 +226,7 @@ def alter(
     async def work() -> dict[str, TopicOutcome]:
         async with target.connect() as client:
             return await client.admin.alter_topics(
-                dict.fromkeys(await topics_asked(client, names, regex=regex, changing=True), spec),
+                dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec),
                 timeout_ms=target.settings.timeout_ms,
                 validate_only=dry_run,
                 raise_errors=False,
@@ -254,7 +254,7 @@ def delete(
     async def work() -> Results:
         results = Results()
         async with target.connect() as client:
-            wanted = await topics_asked(client, names, regex=regex, changing=True, none_is_fine=if_exists)
+            wanted = await select_topics(client, names, regex=regex, changing=True, none_is_fine=if_exists)
             errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
             there = [name for name in wanted if errors[name] is None]
             await preview_topic_deletions(client, there)
@@ -301,7 +301,7 @@ def purge(target: Target, names: tuple[str, ...], regex: bool, dry_run: bool, ye
     async def work() -> Results:
         results = Results()
         async with target.connect() as client:
-            wanted = await topics_asked(client, names, regex=regex, changing=True)
+            wanted = await select_topics(client, names, regex=regex, changing=True)
             errors = await _why_not(client, wanted)
             ranges: dict[str, dict[TopicPartition, range]] = {}
             for name in wanted:

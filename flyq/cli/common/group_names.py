@@ -34,7 +34,7 @@ def group_bytes(text: str) -> bytes:
     return group
 
 
-def groups_asked(names: Sequence[str], known: Iterable[bytes], *, regex: bool) -> list[bytes]:
+def select_groups(names: Sequence[str], known: Iterable[bytes], *, regex: bool) -> list[bytes]:
     """The groups asked for: as they are, or all known ones whose text fits one of the expressions. Raises
     `UsageError`."""
     if not regex:

@@ -83,15 +83,15 @@ def shown(value: Any, show: Callable[[Any], str]) -> str:
     return "".join(c if c.isprintable() else "?" for c in show(value))
 
 
-def whole(message: Message) -> dict[str, Any]:
+def to_dict(message: Message) -> dict[str, Any]:
     """All fields: messages leave those at their default out when they are encoded."""
-    return {name: _whole(getattr(message, name)) for name in message.__struct_fields__}
+    return {name: _plain(getattr(message, name)) for name in message.__struct_fields__}
 
 
-def _whole(value: Any) -> Any:
+def _plain(value: Any) -> Any:
     if isinstance(value, list):
-        return [_whole(item) for item in value]
-    return whole(value) if hasattr(value, "__struct_fields__") else value
+        return [_plain(item) for item in value]
+    return to_dict(value) if hasattr(value, "__struct_fields__") else value
 
 
 def number_list(value: Sequence[int]) -> str:

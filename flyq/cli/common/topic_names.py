@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
 
 
-async def topics_asked(
+async def select_topics(
     client: Client, names: Sequence[str], *, regex: bool, changing: bool = False, none_is_fine: bool = False
 ) -> list[str]:
     """The topics asked for: as they are named, or all that fit one of the expressions, without FlyQ's own for what is
@@ -37,9 +37,9 @@ async def topics_asked(
 async def find_partitions(
     client: Client, topics: Sequence[str], numbers: list[int] | None, *, regex: bool, changing: bool = False
 ) -> list[TopicPartition]:
-    """The partitions of topics, as `topics_asked` finds these. Raises `UnknownTopic`, `UnknownPartition`."""
+    """The partitions of topics, as `select_topics` finds these. Raises `UnknownTopic`, `UnknownPartition`."""
     if regex:
-        topics = await topics_asked(client, topics, regex=True, changing=changing)
+        topics = await select_topics(client, topics, regex=True, changing=changing)
     found = []
     for name, topic in (await client.admin.describe_topics(topics)).items():
         there = sorted(part.partition for part in topic.partitions)

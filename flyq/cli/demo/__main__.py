@@ -115,7 +115,7 @@ def note(text: str) -> None:
         print(text, flush=True)
 
 
-async def there_and_back(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
+async def round_trip(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
     """With a kill each way. Returns the exit code; the last line that is printed is the demo's."""
     async with cluster.connect("demo") as client:
         await client.admin.create_topics({TOPIC: {"num_partitions": PARTITIONS, "replication_factor": REPLICAS}})
@@ -131,10 +131,10 @@ async def there_and_back(cluster: LocalCluster, files: Sequence[SourceFile]) -> 
             say(f"consumed {reading.records:,} records: {read}")
     for kill in (first, second):
         say(kill.verdict())
-    return judge(files, rebuilt, count, reading.records)
+    return verify(files, rebuilt, count, reading.records)
 
 
-def judge(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) -> int:
+def verify(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) -> int:
     """Say what came of it; returns the exit code."""
     mismatches, missing = rebuilt.mismatches(files), rebuilt.missing(files)
     say(f"records missing: {missing}, duplicates: {rebuilt.duplicates}, out of order: {rebuilt.out_of_order}")
@@ -162,7 +162,7 @@ async def run(root: str) -> int:
         try:
             async with cluster:
                 say(f"{REPLICAS} brokers serve at {cluster.bootstrap} after {clock.monotonic() - began:.1f} s")
-                code = await cluster.guard(there_and_back(cluster, files))
+                code = await cluster.guard(round_trip(cluster, files))
         except FlyqError:
             print(cluster.log_tails(), file=sys.stderr)
             raise

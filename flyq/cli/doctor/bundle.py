@@ -43,7 +43,7 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
         "indexes.json": _json([{"broker": broker, **info} for broker, info in whole["indexes"]]),
         "health.json": _json(_health(facts)),
         "versions.json": _json(_versions(facts)),
-        "not_told.json": _json(whole["not_told"]),
+        "failed_checks.json": _json(whole["failed_checks"]),
     }
     return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}
 

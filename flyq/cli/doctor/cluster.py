@@ -74,7 +74,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
         what = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
         yield Finding(_SEVERITY.get(kind, ERROR), code, what, seen, _ADVICE.get(kind, "see the runbook"))
     cluster = facts.cluster
-    if found or cluster is None or "partitions" in facts.not_told:
+    if found or cluster is None or "partitions" in facts.failed_checks:
         return
     if cluster.controller is not None:  # else nobody knows what has become of them
         seen = f"{cluster.partitions} have a leader and all their replicas"
@@ -83,7 +83,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
 
 def groups(facts: Facts) -> Iterator[Finding]:
     """Has each a coordinator that lives?"""
-    if facts.cluster is None or "groups" in facts.not_told:
+    if facts.cluster is None or "groups" in facts.failed_checks:
         return
     live = {broker.broker_id for broker in facts.cluster.brokers if not broker.fenced}
     orphans = [_text(group.group) for group in facts.groups if group.coordinator not in live]
@@ -178,10 +178,10 @@ def _value(topic: TopicDescription, key: str) -> str:
     return found.value if found is not None else ""
 
 
-def not_told(facts: Facts) -> Iterator[Finding]:
+def failed_checks(facts: Facts) -> Iterator[Finding]:
     """What could not be asked, of brokers that answer at all."""
     advice = "ask again once the rest is in order"
     silent = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
-    for what, why in sorted(facts.not_told.items()):
+    for what, why in sorted(facts.failed_checks.items()):
         if not what.endswith(silent):
             yield Finding(WARNING, codes.NOT_TOLD, what, f"could not be asked: {why}", advice)

@@ -13,7 +13,7 @@ from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.doctor import brokers, cluster
 from flyq.cli.doctor.bundle import files, pack
-from flyq.cli.doctor.facts import Facts, look
+from flyq.cli.doctor.facts import Facts, collect
 from flyq.cli.doctor.finding import Finding, by_severity
 from flyq.host.filesystem import write_durably
 from flyq.host.os_filesystem import OsFileSystem
@@ -35,7 +35,7 @@ CHECKS = (
     cluster.compaction,
     cluster.indexes,
     cluster.configurations,
-    cluster.not_told,
+    cluster.failed_checks,
 )
 
 
@@ -51,7 +51,7 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
     groups and their lag, compaction, indexes, settings. Each finding says what was seen and what to do, and names its
     entry in docs/runbook.md. Ends with code 10 when something is wrong, with 5 when nobody could be asked."""
     ignored = _codes(ignore)
-    facts = run_async(look(target, metrics=bundle is not None))
+    facts = run_async(collect(target, metrics=bundle is not None))
     found = [finding for finding in findings(facts) if finding.code not in ignored or not finding.wrong]
     wrong = sum(finding.wrong for finding in found)
     rows = [finding.row() for finding in found]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flyq.cli.common.runtime import Target
-from flyq.cli.exporter.snapshot import Looker, Position, chosen
+from flyq.cli.exporter.snapshot import ClusterPoller, Position, chosen
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable
@@ -62,7 +62,7 @@ class BrokerFacts(msgspec.Struct):
 
 class Facts(msgspec.Struct):
     """All that was asked. `cluster` None = nobody could be asked; `partitions` are the unhealthy ones, `behind` where
-    groups have something to read, `indexes` those with gaps, by broker; `not_told` says what could not be learned, and
+    groups have something to read, `indexes` those with gaps, by broker; `failed_checks` says what could not be learned, and
     why."""
 
     now_ms: int = 0
@@ -80,10 +80,10 @@ class Facts(msgspec.Struct):
     compaction: list[tuple[int, CompactionInfo]] = []
     indexes: list[tuple[int, IndexInfo]] = []
     metrics: dict[int, str] = {}
-    not_told: dict[str, str] = {}
+    failed_checks: dict[str, str] = {}
 
 
-async def look(target: Target, *, metrics: bool) -> Facts:
+async def collect(target: Target, *, metrics: bool) -> Facts:
     """Ask everything. Raises `UsageError` for addresses that are none; what does not answer is a fact."""
     facts = Facts(now_ms=SystemClock().wall_ms())
     seconds = min(_PROBE_SECONDS, target.settings.timeout_ms / 1000)
@@ -98,7 +98,7 @@ async def look(target: Target, *, metrics: bool) -> Facts:
             if metrics:
                 await _read_metrics(client, facts)
     except FlyqError as error:
-        facts.not_told["cluster"] = error.message
+        facts.failed_checks["cluster"] = error.message
     return facts
 
 
@@ -142,7 +142,7 @@ async def _ask_all(client: Client, facts: Facts, seconds: float, tls: SSLContext
     facts.topics = list(topics.values())
     for node, told in raft.items():
         if isinstance(told, FlyqError):
-            facts.not_told[f"raft of broker {node}"] = told.message
+            facts.failed_checks[f"raft of broker {node}"] = told.message
         else:
             facts.raft[node] = told
     for broker, answer in brokers.items():
@@ -162,15 +162,15 @@ async def _asked(facts: Facts, what: str, question: Awaitable[Any], otherwise: A
         async with asyncio.timeout(_QUESTION_SECONDS):
             return await question
     except FlyqError as error:
-        facts.not_told[what] = error.message
+        facts.failed_checks[what] = error.message
     except TimeoutError:
-        facts.not_told[what] = f"there was no answer within {_QUESTION_SECONDS:g} s"
+        facts.failed_checks[what] = f"there was no answer within {_QUESTION_SECONDS:g} s"
     return otherwise
 
 
 async def _behind(client: Client) -> list[Position]:
     """As the exporter has it."""
-    look = await Looker(chosen(".*", "", ".*", "")).look(client)
+    look = await ClusterPoller(chosen(".*", "", ".*", "")).poll(client)
     if look.sample.errors:
         raise NotAvailable("; ".join(look.sample.errors))
     return [position for position in look.positions if position.lag]
@@ -196,7 +196,7 @@ async def _about(connection: Connection) -> BrokerFacts:
 async def _read_metrics(client: Client, facts: Facts) -> None:
     for broker, text in (await client.admin.ask_brokers(_metrics)).items():
         if isinstance(text, FlyqError):
-            facts.not_told[f"metrics of broker {broker}"] = text.message
+            facts.failed_checks[f"metrics of broker {broker}"] = text.message
         else:
             facts.metrics[broker] = text
 

@@ -21,7 +21,7 @@ from flyq.net.listen import listen_addresses
 if TYPE_CHECKING:
     from aiohttp import web
 
-    from flyq.cli.exporter.snapshot import Looker
+    from flyq.cli.exporter.snapshot import ClusterPoller
     from flyq.client.api import Client
 
 _SHORTEST_MS = 1_000
@@ -50,14 +50,14 @@ def exporter(
     The cluster is looked at once every --interval, however many ask. While no broker answers flyq_up is 0. Metrics have
     FlyQ's names and those of kafka_exporter. SIGINT and SIGTERM stop it.
     """
-    from flyq.cli.exporter.snapshot import Looker, chosen
+    from flyq.cli.exporter.snapshot import ClusterPoller, chosen
 
     try:
         pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
     except ConfigError as error:
         raise UsageError(f"--interval: {error.message}") from None
-    looker = Looker(chosen(topics, exclude_topics, groups, exclude_groups))
-    run_async(_until_stopped(Exporter(target, looker, _address(listen), pause)))
+    poller = ClusterPoller(chosen(topics, exclude_topics, groups, exclude_groups))
+    run_async(_until_stopped(Exporter(target, poller, _address(listen), pause)))
 
 
 def _address(text: str) -> Address:
@@ -88,9 +88,9 @@ async def _until_stopped(exporter: Exporter) -> None:
 class Exporter:
     """Looks at the cluster again and again, and serves what it saw last."""
 
-    def __init__(self, target: Target, looker: Looker, address: Address, pause: float) -> None:
+    def __init__(self, target: Target, poller: ClusterPoller, address: Address, pause: float) -> None:
         self._target = target
-        self._looker = looker
+        self._poller = poller
         self._address = address
         self._pause = pause
         self._page, self._content_type = b"", ""
@@ -142,7 +142,7 @@ class Exporter:
         loop = asyncio.get_running_loop()
         began, look, trouble = loop.time(), None, ""
         try:
-            look = await self._looker.look(await self._connected())
+            look = await self._poller.poll(await self._connected())
         except FlyqError as error:
             trouble = error.message
         if trouble and not self._trouble:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from flyq.cli.exporter.snapshot import Look, Position
+from flyq.cli.exporter.snapshot import ClusterSnapshot, Position
 from flyq.model.names import group_text
 from flyq.protocol.messages.cluster import PartitionDescription
 from flyq.telemetry.catalogue import GAUGE, METRICS, Metric
@@ -60,7 +60,7 @@ Samples = Iterable[tuple[tuple[str, ...], float]]
 Told = Iterator[tuple[str, Samples]]
 
 
-def snapshots(look: Look | None, seconds: float) -> list[Snapshot]:
+def snapshots(look: ClusterSnapshot | None, seconds: float) -> list[Snapshot]:
     """All metrics after a look that took so many seconds; None = nobody answered."""
     told: list[tuple[str, Samples]] = [
         ("flyq_up", [((), int(look is not None))]),
@@ -73,7 +73,7 @@ def snapshots(look: Look | None, seconds: float) -> list[Snapshot]:
     return [gauge_snapshot(name, ALL[name].meaning, samples, ALL[name].labels) for name, samples in told]
 
 
-def _cluster(look: Look) -> Told:
+def _cluster(look: ClusterSnapshot) -> Told:
     cluster, silent = look.sample.cluster, look.sample.silent
     complete = not look.sample.errors and not silent
     yield "flyq_exporter_complete", [((), int(complete))]
@@ -100,7 +100,7 @@ def _cluster(look: Look) -> Told:
     )
 
 
-def _partitions(look: Look) -> Told:
+def _partitions(look: ClusterSnapshot) -> Told:
     logs = look.sample.logs
     known = [(_labels(state), logs[key]) for state in look.states if (key := (state.topic_id, state.partition)) in logs]
     yield "flyq_partition_log_start_offset", [(at, log.log_start_offset) for at, log in known]
@@ -112,7 +112,7 @@ def _partitions(look: Look) -> Told:
     yield "flyq_partition_problem", problems.items()
 
 
-def _groups(look: Look) -> Told:
+def _groups(look: ClusterSnapshot) -> Told:
     rows = _rows(look)
     yield "flyq_consumer_group_committed_offset", [(at, row.committed) for at, row in rows]
     yield "flyq_consumer_group_lag", [(at, row.lag) for at, row in rows if row.lag is not None]
@@ -122,7 +122,7 @@ def _groups(look: Look) -> Told:
     yield "flyq_consumer_group_state", [((group_text(group.group), group.state), 1) for group in listings]
 
 
-def _kafka_topics(look: Look) -> Told:
+def _kafka_topics(look: ClusterSnapshot) -> Told:
     counts: dict[str, int] = {}
     for state in look.states:
         counts[state.topic] = counts.get(state.topic, 0) + 1
@@ -136,7 +136,7 @@ def _kafka_topics(look: Look) -> Told:
     yield f"{one}under_replicated_partition", [(at, int(len(s.isr) < len(s.replicas))) for at, s in states]
 
 
-def _kafka_groups(look: Look) -> Told:
+def _kafka_groups(look: ClusterSnapshot) -> Told:
     rows = _rows(look)
     by_topic: dict[tuple[str, ...], list[Position]] = {}
     for at, row in rows:
@@ -150,7 +150,7 @@ def _kafka_groups(look: Look) -> Told:
     yield f"{group}lag_sum", [(at, sum(known)) for at, known, count in lags if len(known) == count]
 
 
-def _rows(look: Look) -> list[tuple[tuple[str, ...], Position]]:
+def _rows(look: ClusterSnapshot) -> list[tuple[tuple[str, ...], Position]]:
     return [((group_text(row.group), row.topic, str(row.partition)), row) for row in look.positions]
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.cli.admin.groups.view import layers
 from flyq.cli.common.group_names import id_text
-from flyq.cli.top.sample import MOST_GROUPS, Asked, Sample, take_sample
+from flyq.cli.top.sample import MOST_GROUPS, Sample, SampleRequest, take_sample
 from flyq.client.admin.group_calls import GroupCalls
 from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import RequestTimedOut, UsageError
@@ -31,7 +31,7 @@ _LOOK_SECONDS = 15.0
 _READ_SECONDS = 5.0
 
 
-class Chosen(NamedTuple):
+class NameFilter(NamedTuple):
     """Topics and groups by regular expressions for whole names: those that fit the first and not the second."""
 
     topics: re.Pattern[str]
@@ -49,7 +49,7 @@ class Chosen(NamedTuple):
         return bool(self.groups.fullmatch(name)) and not self.no_groups.fullmatch(name)
 
 
-def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> Chosen:
+def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> NameFilter:
     """Raises `UsageError` for what is no regular expression."""
     found = []
     for text in (topics, no_topics, groups, no_groups):
@@ -57,7 +57,7 @@ def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> Chosen:
             found.append(re.compile(text))
         except re.error as error:
             raise UsageError(f"{text!r} is no regular expression: {error}") from None
-    return Chosen(*found)
+    return NameFilter(*found)
 
 
 class Position(NamedTuple):
@@ -72,7 +72,7 @@ class Position(NamedTuple):
     seconds: float | None
 
 
-class Look(msgspec.Struct, frozen=True):
+class ClusterSnapshot(msgspec.Struct, frozen=True):
     """A sample, and what of it is told. `left_out` counts what would be too much."""
 
     sample: Sample
@@ -81,24 +81,24 @@ class Look(msgspec.Struct, frozen=True):
     left_out: dict[str, int]
 
 
-class Looker:
+class ClusterPoller:
     """Looks again and again. The times of records that groups have to read next are remembered from look to look: a
     group that stands still costs no reading."""
 
-    def __init__(self, chosen: Chosen) -> None:
+    def __init__(self, chosen: NameFilter) -> None:
         self._chosen = chosen
         self._times: dict[tuple[int, int, int], int] = {}
 
-    async def look(self, client: Client) -> Look:
+    async def poll(self, client: Client) -> ClusterSnapshot:
         """Raises when no broker answers in time."""
         try:
             async with asyncio.timeout(_LOOK_SECONDS):
-                sample = await take_sample(client, Asked(groups=self._chosen.has_group))
+                sample = await take_sample(client, SampleRequest(groups=self._chosen.has_group))
         except TimeoutError:
             raise RequestTimedOut(f"the brokers did not answer within {_LOOK_SECONDS:g} s") from None
         states = [state for state in sample.states if self._chosen.has_topic(state.topic)]
         positions, left_out = await self._positions(client, sample, states)
-        return Look(
+        return ClusterSnapshot(
             sample,
             states[:MOST_PARTITIONS],
             positions,

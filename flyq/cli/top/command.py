@@ -14,7 +14,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import format_option, regex_option, target_options
 from flyq.cli.common.output import JSON, emit_json
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.top.sample import Asked, Sample, take_sample
+from flyq.cli.top.sample import Sample, SampleRequest, take_sample
 from flyq.cli.top.screen import print_once, room, screen
 from flyq.cli.top.view import SORTS, THROUGHPUT, cut, view
 from flyq.host.clock import SystemClock
@@ -61,7 +61,7 @@ def top(
         pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
     except ConfigError as error:
         raise UsageError(f"--interval: {error.message}") from None
-    watch = _Watch(Asked(names, regex), sort, rows)
+    watch = _Watch(SampleRequest(names, regex), sort, rows)
     if once or form == JSON or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
         document = run_async(_once(target, watch, pause))
         if form == JSON:
@@ -75,13 +75,13 @@ def top(
 class _Watch:
     """One view after the other."""
 
-    def __init__(self, asked: Asked, sort: str, rows: int | None) -> None:
+    def __init__(self, asked: SampleRequest, sort: str, rows: int | None) -> None:
         self.rows = rows
         self._asked = asked
         self._sort = sort
         self._last: Sample | None = None
 
-    async def look(self, client: Client, height: int | None) -> dict[str, Any]:
+    async def poll(self, client: Client, height: int | None) -> dict[str, Any]:
         """The next view; the first one knows no throughput. Raises when no broker answers."""
         try:
             async with asyncio.timeout(_SAMPLE_SECONDS):
@@ -131,9 +131,9 @@ async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str,
 
 async def _once(target: Target, watch: _Watch, pause: float) -> dict[str, Any]:
     async with target.connect() as client:
-        await watch.look(client, None)
+        await watch.poll(client, None)
         await asyncio.sleep(pause)
-        return await watch.look(client, None)
+        return await watch.poll(client, None)
 
 
 async def _live(target: Target, watch: _Watch, pause: float) -> None:
@@ -143,14 +143,14 @@ async def _live(target: Target, watch: _Watch, pause: float) -> None:
     console = Console(highlight=False)
     loop = asyncio.get_running_loop()
     async with target.connect() as client:
-        document = await watch.look(client, console.height)
+        document = await watch.poll(client, console.height)
         with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
             soon = loop.time() + min(pause, 0.5)  # throughput needs a second look
             while True:
                 await asyncio.sleep(max(0.0, soon - loop.time()))
                 soon = loop.time() + pause
                 try:
-                    document, trouble = await watch.look(client, console.height), ""
+                    document, trouble = await watch.poll(client, console.height), ""
                 except FlyqError as error:
                     trouble = error.message
                 live.update(screen(document, trouble), refresh=True)

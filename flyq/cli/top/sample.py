@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from flyq.cli.common.topic_names import topics_asked
+from flyq.cli.common.topic_names import select_topics
 from flyq.client.admin.group_calls import GroupCalls
 from flyq.client.admin.live_view import LiveView
 from flyq.host.clock import SystemClock
@@ -28,7 +28,7 @@ _GROUPS_SECONDS = 3.0
 """Offsets are read behind a barrier, which nobody answers while there is no majority."""
 
 
-class Asked(NamedTuple):
+class SampleRequest(NamedTuple):
     """Which topics (none = all), and which groups by their ids (None = all)."""
 
     topics: Sequence[str] = ()
@@ -52,12 +52,12 @@ class Sample(msgspec.Struct, frozen=True):
     errors: list[str]
 
 
-async def take_sample(client: Client, asked: Asked) -> Sample:
+async def take_sample(client: Client, asked: SampleRequest) -> Sample:
     """Raises when no broker can be asked, and `UnknownTopic`."""
     clock = SystemClock()
     names: list[str] | None = list(asked.topics) or None
     if names is not None and asked.regex:
-        names = await topics_asked(client, names, regex=True)
+        names = await select_topics(client, names, regex=True)
     errors: list[str] = []
     view = LiveView.of(client.admin)
     cluster, told, states, (listings, groups) = await asyncio.gather(

@@ -98,10 +98,10 @@ async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch
         starts = [{TopicPartition(topic, partition): at for partition in range(3)} for at in (0, 1)]
         for number, offsets in enumerate(starts):
             await client.admin.reset_group_offsets(f"{topic}-{number}", offsets)
-        looker = snapshot.Looker(snapshot.chosen(topic, "", f"{topic}-.", ""))
+        poller = snapshot.ClusterPoller(snapshot.chosen(topic, "", f"{topic}-.", ""))
         known = []
         for _ in range(3):
-            look = await looker.look(client)
+            look = await poller.poll(client)
             assert (len(look.states), len(look.positions)) == (2, 5)
             assert look.left_out == {"partitions": 1, "groups": 0, "offsets": 1}
             assert sorted(row.lag or 0 for row in look.positions) in ([4, 4, 5, 5, 5], [4, 4, 4, 5, 5])

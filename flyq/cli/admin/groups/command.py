@@ -15,10 +15,10 @@ from flyq.cli.admin.previews import describe_time
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import (
     group_bytes,
-    groups_asked,
     id_text,
     member_bytes,
     member_text,
+    select_groups,
     unknown_group,
     unknown_member,
 )
@@ -76,7 +76,7 @@ def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int
             return await client.admin.list_groups()
 
     found = {listing.group: listing for listing in run_async(work())}
-    wanted = groups_asked(names, found, regex=regex) if names else list(found)
+    wanted = select_groups(names, found, regex=regex) if names else list(found)
     results = Results()
     for group in wanted:
         results.add(id_text(group), "listed", None if group in found else unknown_group(group))
@@ -139,7 +139,7 @@ async def _describe(
 
     results = Results()
     async with target.connect() as client:
-        infos = await infos_asked(client, names, regex=regex)
+        infos = await describe_selected(client, names, regex=regex)
         topics = await topic_names(client)
         there = [info for info in infos if not info.error]
         found = await group_standings(client, there, topics) if lag else {}
@@ -149,18 +149,18 @@ async def _describe(
     return [group_document(info, topics, found, now_ms) for info in there], results
 
 
-async def infos_asked(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
+async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
     """The groups asked for, those too that are not there. Raises `UnknownGroup` when an expression fits none."""
     from flyq.client.admin.group_calls import GroupCalls
 
     expected: Mapping[bytes, int] | Iterable[bytes]
     if regex:
         listed = {listing.group: listing.partitions for listing in await client.admin.list_groups()}
-        expected = {group: listed[group] for group in groups_asked(names, listed, regex=True)}
+        expected = {group: listed[group] for group in select_groups(names, listed, regex=True)}
         if not expected:
             raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
     else:
-        expected = groups_asked(names, (), regex=False)
+        expected = select_groups(names, (), regex=False)
     return list((await GroupCalls.of(client.admin).describe(expected)).values())
 
 
@@ -230,7 +230,7 @@ def delete(
         results = Results()
         async with target.connect() as client:
             known = [listing.group for listing in await client.admin.list_groups()] if regex else []
-            wanted = groups_asked(names, known, regex=regex)
+            wanted = select_groups(names, known, regex=regex)
             if regex and not wanted and not if_exists:
                 raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
             if wanted and not dry_run:
@@ -285,7 +285,7 @@ def remove_members(
     async def work() -> Results:
         results = Results()
         async with target.connect() as client:
-            [info] = await infos_asked(client, [name], regex=False)
+            [info] = await describe_selected(client, [name], regex=False)
             if (error := info_error(info)) is not None:
                 raise error
             there = [member.member for member in info.members]
@@ -388,11 +388,11 @@ async def _work(
     dry_run: bool,
     yes: bool,
 ) -> Results:
-    from flyq.cli.admin.groups.offset_moves import carry_out, plan_file, plan_goal, topics_of
+    from flyq.cli.admin.groups.offset_moves import apply_plans, plan_file, plan_goal, topics_of
 
     async with target.connect() as client:
         known = [listing.group for listing in await client.admin.list_groups()] if regex else []
-        groups = groups_asked([name], known, regex=regex)
+        groups = select_groups([name], known, regex=regex)
         if not groups:
             raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
         there = await topics_of(client)
@@ -403,7 +403,7 @@ async def _work(
             plans = await plan_file(client, wanted, there)
         else:
             plans = await plan_goal(client, groups, chosen, numbers, goal, there)
-        return await carry_out(client, plans, there, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)
+        return await apply_plans(client, plans, there, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)
 
 
 def _of_file(
@@ -444,7 +444,7 @@ async def _export(target: Target, names: tuple[str, ...], *, regex: bool) -> tup
     results = Results()
     offsets: list[FileOffset] = []
     async with target.connect() as client:
-        infos = await infos_asked(client, names, regex=regex)
+        infos = await describe_selected(client, names, regex=regex)
         topics = await topics_of(client)
     for info in infos:
         results.add(id_text(info.group), "exported", info_error(info))
@@ -476,7 +476,7 @@ def import_offsets(
             raise UsageError("the file does not say of which group its offsets are; see reset-offsets --from-file")
         wanted.setdefault(at.group, []).append(at)
     if names:
-        asked = groups_asked(names, wanted, regex=regex)
+        asked = select_groups(names, wanted, regex=regex)
         missing = [group for group in asked if group not in wanted]
         if missing or not asked:
             raise UsageError(f"the file has no offsets of {id_text(missing[0]) if missing else 'such a group'}")
@@ -485,9 +485,9 @@ def import_offsets(
 
 
 async def _import(target: Target, wanted: dict[bytes, list[FileOffset]], *, dry_run: bool, yes: bool) -> Results:
-    from flyq.cli.admin.groups.offset_moves import carry_out, plan_file, topics_of
+    from flyq.cli.admin.groups.offset_moves import apply_plans, plan_file, topics_of
 
     async with target.connect() as client:
         topics = await topics_of(client)
         plans = await plan_file(client, wanted, topics)
-        return await carry_out(client, plans, topics, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)
+        return await apply_plans(client, plans, topics, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)

@@ -153,7 +153,7 @@ def _missing(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
 # -- doing ------------------------------------------------------------------------------------------------
 
 
-async def carry_out(
+async def apply_plans(
     client: Client, plans: Sequence[GroupPlan], topics: Topics, *, timeout_ms: int, dry_run: bool, yes: bool
 ) -> Results:
     """Ask, unless told not to, and move. Each group is moved only from where it was seen."""

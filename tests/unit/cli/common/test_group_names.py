@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.cli.common.group_names import group_bytes, groups_asked, id_bytes, id_text, member_bytes, member_text
+from flyq.cli.common.group_names import group_bytes, id_bytes, id_text, member_bytes, member_text, select_groups
 from flyq.model.errors import UsageError
 
 
@@ -43,12 +43,12 @@ def test_groups_that_cannot_be() -> None:
 
 def test_by_name_and_by_expression() -> None:
     known = [b"shop-1", b"shop-2", b"\xff", b"other"]
-    assert groups_asked(["b", "a", "b"], known, regex=False) == [b"b", b"a"]
-    assert groups_asked(["shop-.*"], known, regex=True) == [b"shop-1", b"shop-2"]
-    assert groups_asked([r"\\xff"], known, regex=True) == [b"\xff"]
-    assert groups_asked(["shop"], known, regex=True) == []
+    assert select_groups(["b", "a", "b"], known, regex=False) == [b"b", b"a"]
+    assert select_groups(["shop-.*"], known, regex=True) == [b"shop-1", b"shop-2"]
+    assert select_groups([r"\\xff"], known, regex=True) == [b"\xff"]
+    assert select_groups(["shop"], known, regex=True) == []
     with pytest.raises(UsageError, match="regular expression"):
-        groups_asked(["("], known, regex=True)
+        select_groups(["("], known, regex=True)
 
 
 def test_members() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli.demo.__main__ import judge
+from flyq.cli.demo.__main__ import verify
 from flyq.cli.demo.files import Rebuilt, SourceFile, messages_of, source_files, split_lines
 from flyq.client.records import ConsumerRecord
 from tests.support.source_tree import AWKWARD, source_tree
@@ -83,7 +83,7 @@ def test_the_same_files_match() -> None:
 def test_the_verdict(count: int, sent: int, read: int, code: int, capsys: pytest.CaptureFixture[str]) -> None:
     files = [SourceFile(b"%d.py" % number, b"x") for number in range(count)]
     made = rebuilt([record for file in files for record in records(file)])
-    assert judge(files, made, sent, read) == code
+    assert verify(files, made, sent, read) == code
     assert capsys.readouterr().out.splitlines()[-1] == f"demo: {count} files, {sent} records, 0 mismatches"
 
 
@@ -91,7 +91,7 @@ def test_one_bad_file_is_named_and_fails(capsys: pytest.CaptureFixture[str]) -> 
     files = [SourceFile(b"%d.py" % number, b"x\ny\n") for number in range(500)]
     found = [record for file in files for record in records(file)]
     made = rebuilt([*found[:7], found[0], *found[8:]])
-    assert judge(files, made, len(found), len(found)) == 1
+    assert verify(files, made, len(found), len(found)) == 1
     out = capsys.readouterr().out
     assert "records missing: 1, duplicates: 1, out of order: 0\n" in out
     assert "not the same: 0.py\nnot the same: 3.py\n" in out

@@ -280,8 +280,8 @@ def test_compaction_that_failed() -> None:
 
 def test_what_could_not_be_asked() -> None:
     silent = {"raft of broker 1": "refused", "metrics of broker 11": "404"}
-    facts = Facts(not_told={"topics": "timed out", **silent}, brokers={1: BrokerFacts(error="refused")})
-    metrics, topics = doctor_cluster.not_told(facts)
+    facts = Facts(failed_checks={"topics": "timed out", **silent}, brokers={1: BrokerFacts(error="refused")})
+    metrics, topics = doctor_cluster.failed_checks(facts)
     assert (topics.severity, topics.what, metrics.what) == (WARNING, "topics", "metrics of broker 11")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
-from flyq.cli.exporter.snapshot import Look, Position, chosen
+from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, chosen
 from flyq.cli.top.sample import Sample
 from flyq.model.errors import UsageError
 from flyq.protocol.messages.cluster import (
@@ -24,7 +24,7 @@ def state(partition: int, leader: int | None, isr: list[int]) -> PartitionDescri
     return PartitionDescription("t", 1, partition, leader, 1, 1, [1, 2, 3], isr, problems=problems)
 
 
-def look(*positions: Position) -> Look:
+def look(*positions: Position) -> ClusterSnapshot:
     """Broker 2 is fenced, 3 silent, 4 never came. Nobody leads partition 1."""
     brokers = [BrokerDescription(n, "h", 7171, fenced=n == 2) for n in (1, 2, 3)] + [BrokerDescription(4, "", 0)]
     cluster = DescribeClusterResponse("c", 1, 1, brokers, 1, 1, 2, leaderless=1, under_min_isr=1, under_replicated=2)
@@ -32,10 +32,10 @@ def look(*positions: Position) -> Look:
     logs = {(1, 0): LogInfo(1, 0, log_start_offset=5, high_watermark=50, log_end_offset=51)}
     listings = [GroupListing(b"g\xff", "stable", 2, 2)]
     sample = Sample(0.0, 1_000, cluster, states, logs, {1: []}, {3: "it is silent"}, listings, {}, [])
-    return Look(sample, states, list(positions), {"partitions": 0})
+    return ClusterSnapshot(sample, states, list(positions), {"partitions": 0})
 
 
-def series(seen: Look | None) -> dict[str, dict[tuple[str, ...], float]]:
+def series(seen: ClusterSnapshot | None) -> dict[str, dict[tuple[str, ...], float]]:
     told = snapshots(seen, 0.5)
     assert len({one.name for one in told}) == len(told), "a name may stand on a page once"
     assert all((one.kind, one.labels) == (ALL[one.name].kind, ALL[one.name].labels) for one in told)
