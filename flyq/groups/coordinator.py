@@ -7,16 +7,28 @@ own are times and what members said last; groups without members cost it nothing
 
 from __future__ import annotations
 
-from heapq import heappop
+from collections import Counter
+from collections.abc import Iterable
+from heapq import heappop, heappush
 
-from flyq.groups.active import ActiveGroup
+from flyq.groups.active import EAGER_MS, ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
-from flyq.groups.coordinator_core import CoordinatorCore
-from flyq.groups.join_limiter import JoinRateLimiter
-from flyq.groups.members import AGAIN_SECONDS, NEVER, Joining, Live, Moment, Propose, Token
-from flyq.metadata.commands.group_commands import JoinGroup
-from flyq.metadata.image.group_configs import MAX_MEMBERS, SESSION_MS, number_of
-from flyq.metadata.image.group_image import MemberState
+from flyq.groups.members import (
+    AGAIN_SECONDS,
+    NEVER,
+    NEW_COORDINATOR_SECONDS,
+    Answer,
+    Joining,
+    Live,
+    Moment,
+    Output,
+    Propose,
+    Token,
+)
+from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
+from flyq.metadata.image.delta import GroupsDelta
+from flyq.metadata.image.group_configs import HEARTBEAT_MS, MAX_MEMBERS, SESSION_MS, number_of
+from flyq.metadata.image.group_image import GroupState, MemberState
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     BrokerBusy,
@@ -31,19 +43,288 @@ from flyq.model.errors import (
 )
 from flyq.model.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.names import check_topic_name
+from flyq.security.bucket import TokenBucket
 
 MOST_JOINING = 10_000
 """Members of all groups that metadata does not show yet."""
 JOINING_SECONDS = 10.0
 """Joins of which metadata shows nothing for so long are forgotten; who joins asks again before."""
 
+Id = tuple[bytes, bytes]
+"""(group, member)"""
+JOIN_BURST = 1_000.0
+"""Large enough for a whole group to start at once."""
+JOINS_PER_SECOND = 20.0
+MAX_RATE_LIMITED_GROUPS = 1_000
 
-class Coordinator(CoordinatorCore):
-    """See the module. `take` gives what is to be sent and proposed since the last call."""
+
+class JoinRateLimiter:
+    """Limits joins per group, so that a member in a restart loop delays only its own group."""
+
+    def __init__(self) -> None:
+        self._buckets: dict[bytes, TokenBucket] = {}
+
+    def may_join(self, group: bytes, now: float) -> bool:
+        """Count a join if the group's rate allows it."""
+        bucket = self._buckets.pop(group, None) or TokenBucket(JOINS_PER_SECOND, JOIN_BURST, now)
+        self._buckets[group] = bucket
+        if len(self._buckets) > MAX_RATE_LIMITED_GROUPS:
+            del self._buckets[next(iter(self._buckets))]  # least recently used
+        if allowed := bucket.has(1, now):
+            bucket.take(1, now)
+        return allowed
+
+
+class GroupCoordinator:
+    """Handles heartbeats, metadata changes and timeouts. `take` returns the resulting responses and proposals."""
 
     def __init__(self, broker_id: int, image: MetadataImage, moment: Moment) -> None:
-        super().__init__(broker_id, image, moment)
-        self._storms = JoinRateLimiter()
+        self._me = broker_id
+        self._image = image
+        self._led: dict[int, int] = {}
+        self._groups: dict[bytes, ActiveGroup] = {}
+        self._restless: set[bytes] = set()
+        self._joining: dict[Id, Joining] = {}
+        self._deadlines: list[tuple[float, bytes, bytes]] = []
+        self._join_limiter = JoinRateLimiter()
+        self._out: list[Output] = []
+        self.rebalances: Counter[bytes] = Counter()
+        """How often partitions of a group were shared out anew here."""
+        if image.groups is not None:
+            self._look_at((p.number for p in image.groups.partitions), moment)
+
+    def take(self) -> list[Output]:
+        """What is to be done."""
+        out, self._out = self._out, []
+        return out
+
+    @property
+    def active_groups(self) -> int:
+        """Groups with members that this broker coordinates."""
+        return len(self._groups)
+
+    # -- metadata -------------------------------------------------------------------------------------------
+
+    def metadata(self, image: MetadataImage, delta: GroupsDelta, topics: Iterable[str] | None, moment: Moment) -> None:
+        """`image` is applied. `topics`: names of those that got or lost partitions; None: any."""
+        self._image = image
+        if image.groups is None:
+            return
+        if delta.restored:
+            self._look_at((p.number for p in image.groups.partitions), moment)
+            with_members = [
+                g for p in self._led for g, s in image.groups.partitions[p].groups.items() if len(s.members)
+            ]
+            for group_id in {*self._groups, *with_members}:
+                self._changed(group_id, moment)
+        else:
+            self._look_at(delta.coordinators, moment)
+            for partition, group_id in delta.groups:
+                if partition in self._led:
+                    self._changed(group_id, moment)
+        named = None if topics is None or delta.restored else set(topics)
+        if named is None or named:
+            for group in self._groups.values():
+                if named is None or any(not named.isdisjoint(m.topics) for m in group.state.members.values()):
+                    group.disturb(moment.now)
+
+    def _look_at(self, partitions: Iterable[int], moment: Moment) -> None:
+        """Begin or end to coordinate them."""
+        groups = self._image.groups
+        assert groups is not None
+        for number in partitions:
+            partition = groups.partitions[number]
+            leads = partition.coordinator == self._me
+            if leads and self._led.get(number) == partition.leader_epoch:
+                continue
+            if self._led.pop(number, None) is not None:
+                self._end(number)
+            if leads:
+                self._led[number] = partition.leader_epoch
+                for group_id, state in partition.groups.items():
+                    if len(state.members):
+                        self._begin(group_id, state, moment)
+
+    def _begin(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
+        """A group of an earlier coordinator: it may have answered a moment ago."""
+        group = self._groups[group_id] = ActiveGroup(group_id, state, self._restless)
+        for member in state.members.values():
+            self._met(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
+        group.disturb(moment.now)
+
+    def _met(self, group: ActiveGroup, member: MemberState, until: float) -> Live:
+        live = group.live[member.member_id] = Live(until)
+        live.away = live.leaving = member.away
+        self._plan(group.group_id, member.member_id, live, until)
+        return live
+
+    def _plan(self, group_id: bytes, member_id: bytes, live: Live, due: float) -> None:
+        """Look at the member at `due`, unless it is looked at before. One deadline a member is true."""
+        if due < live.planned:
+            live.planned = due
+            heappush(self._deadlines, (due, group_id, member_id))
+
+    def _end(self, number: int) -> None:
+        """Another one coordinates now: whoever waits is sent there."""
+        assert self._image.groups is not None
+        error = NotCoordinator(f"partition {number} of __consumer_offsets has another coordinator now")
+        for group_id in [g for g in self._groups if self._image.groups.partition_of(g).number == number]:
+            for live in self._groups.pop(group_id).live.values():
+                self._answer_waiting(live, error)
+        for group_id in [g for g in self.rebalances if self._image.groups.partition_of(g).number == number]:
+            del self.rebalances[group_id]
+        for known in [k for k in self._joining if self._image.groups.partition_of(k[0]).number == number]:
+            joining = self._joining.pop(known)
+            if joining.token is not None:
+                self._refuse(joining.token, joining.request, error)
+
+    def _changed(self, group_id: bytes, moment: Moment) -> None:
+        """Metadata shows another state of the group."""
+        groups = self._image.groups
+        assert groups is not None
+        known = groups.group(group_id)
+        if known is None:
+            self.rebalances.pop(group_id, None)
+        state = known or GroupState()
+        group = self._groups.get(group_id)
+        if group is None:
+            if not len(state.members):
+                return
+            group = self._groups[group_id] = ActiveGroup(group_id, GroupState(), self._restless)
+        before, group.state = group.state, state
+        if before.configs != state.configs:
+            group.disturb(moment.now)
+        if before.members is state.members:
+            return
+        for member_id in [m for m in group.live if m not in state.members]:
+            self._gone(group, member_id, moment)
+        for member in state.members.values():
+            live = group.live.get(member.member_id)
+            earlier = before.members.get(member.member_id)
+            if live is None:
+                self._joined(group, member, moment)
+            elif earlier is not None and earlier.epoch != member.epoch:
+                live.next_epoch()
+                if live.topics == member.topics:
+                    live.topics = None
+            if live is not None and member.away and not live.away:
+                self._went_away(group, member, live, moment)
+        group.unsettle(state.members)
+        if not len(state.members):
+            del self._groups[group_id]
+
+    def _joined(self, group: ActiveGroup, member: MemberState, moment: Moment) -> None:
+        live = self._met(group, member, moment.now + member.session_ms / 1000)
+        if group.target is not None:  # of a static member that came back: what it has, until more is known
+            group.target[member.member_id] = set(member.assigned)
+        group.disturb(moment.now)
+        joining = self._joining.pop((group.group_id, member.member_id), None)
+        if joining is None:
+            return
+        if joining.abandoned:
+            live.leaving = True
+            self._plan(group.group_id, member.member_id, live, moment.now)
+        if joining.token is not None:
+            self._answer(joining.token, joining.request, group, member, live, moment)
+
+    def _gone(self, group: ActiveGroup, member_id: bytes, moment: Moment) -> None:
+        live = group.live.pop(member_id)
+        if live.waiting is not None:
+            token, request = live.waiting
+            self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
+        group.disturb(moment.now)
+
+    def _went_away(self, group: ActiveGroup, member: MemberState, live: Live, moment: Moment) -> None:
+        live.away = live.leaving = True
+        live.until = moment.now + member.session_ms / 1000
+        self._plan(group.group_id, member.member_id, live, live.until)
+        if live.waiting is not None:
+            (token, request), live.waiting = live.waiting, None
+            self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
+
+    def refused(self, key: tuple[str, bytes, bytes], error: FlyqError, moment: Moment) -> None:
+        """A proposal changed nothing, for this reason."""
+        kind, group_id, member_id = key
+        if kind == "join":
+            joining = self._joining.pop((group_id, member_id), None)
+            if joining is not None and joining.token is not None:
+                self._refuse(joining.token, joining.request, error)
+            return
+        group = self._groups.get(group_id)
+        live = group.live.get(member_id) if group is not None else None
+        if kind == "set" and live is not None:
+            live.proposed_at = moment.now - 0.9 * AGAIN_SECONDS  # soon, by what metadata shows then
+
+    # -- commands -------------------------------------------------------------------------------------------
+
+    def _steps(self, group: ActiveGroup, moment: Moment) -> None:
+        groups = self._image.groups
+        assert groups is not None
+        for command in group.steps(groups.partition_of(group.group_id).leader_epoch, moment.now):
+            self._out.append(Propose(("set", group.group_id, command.member), command))
+
+    def _remove(self, group: ActiveGroup, member_id: bytes, live: Live, moment: Moment, *, away: bool) -> None:
+        """Propose it, again if metadata does not show it; from here on the member gets no good answer."""
+        state = group.state.members.get(member_id)
+        if state is None or moment.now - live.removed_at < AGAIN_SECONDS:
+            return
+        live.removed_at = moment.now
+        self._plan(group.group_id, member_id, live, moment.now + AGAIN_SECONDS)
+        assert self._image.groups is not None
+        epoch = self._image.groups.partition_of(group.group_id).leader_epoch
+        away = away and state.instance is not None
+        command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, away)
+        self._out.append(Propose(("remove", group.group_id, member_id), command))
+
+    # -- answers --------------------------------------------------------------------------------------------
+
+    def _answer(
+        self,
+        token: Token,
+        request: GroupHeartbeatRequest,
+        group: ActiveGroup,
+        state: MemberState,
+        live: Live,
+        moment: Moment,
+    ) -> None:
+        """All is well: one more session, counted from now; the member counts from when it sent (O3)."""
+        if live.going:
+            self._refuse(token, request, FencedMember(f"member {request.member.hex()} is being removed"))
+            return
+        if not moment.lease:
+            self._refuse(token, request, LeaseExpired("the coordinator cannot show that it still is the coordinator"))
+            return
+        live.until = moment.now + state.session_ms / 1000
+        told = group.told(state, live)
+        if live.holds(state) - told:
+            if live.release_by is None:
+                live.release_by = moment.now + state.rebalance_timeout_ms / 1000
+                self._plan(group.group_id, state.member_id, live, live.release_by)
+        else:
+            live.release_by = None
+        interval = number_of(group.state.configs, HEARTBEAT_MS)
+        if group.pending(state, live):
+            interval = min(interval, EAGER_MS)
+        response = GroupHeartbeatResponse(
+            epoch=state.epoch, assigned=sorted(told), session_ms=state.session_ms, heartbeat_ms=interval
+        )
+        response.progress = group.progress(state)
+        self._reply(token, request, response)
+
+    def _answer_waiting(self, live: Live, error: FlyqError) -> None:
+        if live.waiting is not None:
+            (token, request), live.waiting = live.waiting, None
+            self._refuse(token, request, error)
+
+    def _refuse(self, token: Token, request: GroupHeartbeatRequest, error: FlyqError) -> None:
+        response = GroupHeartbeatResponse(error=error.code, message=error.message, details=error.details or None)
+        self._reply(token, request, response)
+
+    def _reply(self, token: Token, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> None:
+        groups = self._image.groups
+        response.seq = request.seq
+        response.leader_epoch = groups.partition_of(request.group).leader_epoch if groups is not None else 0
+        self._out.append(Answer(token, response))
 
     # -- heartbeats -----------------------------------------------------------------------------------------
 
@@ -102,7 +383,7 @@ class Coordinator(CoordinatorCore):
         self._propose_join(request, client_id, host)
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
-        if len(self._joining) >= MOST_JOINING or not self._storms.may_join(request.group, moment.now):
+        if len(self._joining) >= MOST_JOINING or not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members join at once; retry with backoff")
         if not request.topics:
             raise InvalidRequest("a member subscribes to at least one topic")

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from flyq.metadata.image.group_image import OffsetEntry
-from flyq.metadata.image.group_records import WrittenOffset
+from flyq.metadata.image.records import WrittenOffset
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch, MalformedCbor
 

@@ -11,8 +11,8 @@ from enum import Enum
 from itertools import pairwise
 
 from flyq.groups.offset_records import encode_key, encode_value, encode_written
-from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
-from flyq.metadata.image.group_records import GroupsChanged
+from flyq.metadata.image.group_image import OffsetsPartition
+from flyq.metadata.image.records import GroupsChanged
 from flyq.records.builder import encode_batch, hole_batch
 
 MOST_RECORDS = 1_000
@@ -129,9 +129,3 @@ def _holes(start: int, end: int, epoch: int) -> Iterator[bytearray]:
         last = min(end, start + LONGEST) - 1
         yield hole_batch(start, last, epoch)
         start = last + 1
-
-
-def entry_at(partition: OffsetsPartition, group: bytes, topic_id: int, number: int) -> OffsetEntry | None:
-    """The committed offset (O2 puts a barrier before)."""
-    found = partition.groups.get(group)
-    return found.offsets.get((topic_id, number)) if found is not None else None

@@ -22,48 +22,47 @@ from flyq.replica.partition import Partition
 
 
 class PartitionDirectory:
-    """See the module. A partition of the image is led here, followed here, offline with a reason, not there yet, or
-    another broker's."""
+    """`PartitionManager` updates `image`, `online` and `offline`, and then calls `notify`."""
 
     def __init__(self, broker_id: int, image: MetadataImage) -> None:
         self.offline: dict[PartitionId, FlyqError] = {}
         self._broker_id = broker_id
-        self._image = image
-        self._partitions: dict[PartitionId, Partition] = {}
+        self.image = image
+        self.online: dict[PartitionId, Partition] = {}
         self._waiting: list[asyncio.Future[None]] = []
         self._stopping = False
 
     def get(self, partition_id: PartitionId) -> Partition:
         """The partition, led here. Raises `UnknownTopicId`, `UnknownPartition`, `NotLeader` (details: leader,
         leader_epoch), or why it is offline."""
-        partition = self._partitions.get(partition_id)
+        partition = self.online.get(partition_id)
         if partition is None or not partition.leads:
             self._refuse(partition_id, partition)
         return partition
 
     def local(self, partition_id: PartitionId) -> Partition:
         """The partition, led or followed here. Raises as `get`."""
-        partition = self._partitions.get(partition_id)
+        partition = self.online.get(partition_id)
         if partition is None:
             self._refuse(partition_id, None)
         return partition
 
     def follower_lag(self, partition_id: PartitionId) -> dict[int, tuple[int, int, float]]:
         """See `Partition.follower_lag`; nothing where the partition is not led here."""
-        partition = self._partitions.get(partition_id)
+        partition = self.online.get(partition_id)
         return partition.follower_lag() if partition is not None else {}
 
     def led_starts(self) -> dict[tuple[str, int], int]:
         """First offsets of what is led here, by topic and number."""
-        return {(p.topic, p.id.partition): p.log_start_offset for p in self._partitions.values() if p.leads}
+        return {(p.topic, p.id.partition): p.log_start_offset for p in self.online.values() if p.leads}
 
     def _refuse(self, partition_id: PartitionId, partition: Partition | None) -> NoReturn:
         if self._stopping:
             raise BrokerShuttingDown
-        topic = self._image.topic_by_id(partition_id.topic_id)
+        topic = self.image.topic_by_id(partition_id.topic_id)
         if topic is None:
             raise UnknownTopicId(f"there is no topic of id {partition_id.topic_id}: refresh metadata")
-        state = self._image.partition(partition_id)
+        state = self.image.partition(partition_id)
         if state is None:
             raise UnknownPartition(
                 f"topic {topic.name} has the partitions 0 to {len(topic.partitions) - 1}, not {partition_id.partition}"
@@ -77,13 +76,13 @@ class PartitionDirectory:
         if partition is not None and partition.replica.damage is not None:
             raise PartitionOffline(f"{name} is offline: the copy here is damaged: {partition.replica.damage.message}")
         if state.leader is None:
-            raise PartitionOffline(f"{name} is offline: {why_leaderless(self._image, state)}")
+            raise PartitionOffline(f"{name} is offline: {why_leaderless(self.image, state)}")
         raise PartitionOffline(f"{name} is being opened: retry shortly")
 
     @property
     def partitions(self) -> Collection[Partition]:
         """All that are led or followed here."""
-        return self._partitions.values()
+        return self.online.values()
 
     async def wait_until_serving(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
         """Return when all that have a replica here are taken up, and those led here can be written. Raises why one
@@ -91,18 +90,18 @@ class PartitionDirectory:
         wanted = list(partition_ids)
 
         def done() -> bool:
-            return all(self._is_taken_up(partition_id) for partition_id in wanted)
+            return all(self._is_serving(partition_id) for partition_id in wanted)
 
-        await self._wait(done, timeout, "the partitions are created, but not all served yet")
+        await self._wait_for(done, timeout, "the partitions are created, but not all served yet")
 
-    def _is_taken_up(self, partition_id: PartitionId) -> bool:
+    def _is_serving(self, partition_id: PartitionId) -> bool:
         """Raises why it is offline."""
-        state = self._image.partition(partition_id)
+        state = self.image.partition(partition_id)
         if state is not None and self._broker_id not in state.replicas:
             return True
         if partition_id in self.offline:
             raise PartitionOffline(f"partition {partition_id} is offline: {self.offline[partition_id].message}")
-        partition = self._partitions.get(partition_id)
+        partition = self.online.get(partition_id)
         if partition is None or state is None:
             return False
         return state.leader != self._broker_id or partition.leads
@@ -110,16 +109,16 @@ class PartitionDirectory:
     async def wait_until_gone(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
         """Return when none is served any more. Raises `RequestTimedOut`."""
         wanted = set(partition_ids)
-        await self._wait(lambda: wanted.isdisjoint(self._partitions), timeout, "the topic is not wholly removed yet")
+        await self._wait_for(lambda: wanted.isdisjoint(self.online), timeout, "the topic is not wholly removed yet")
 
-    async def _wait(self, done: Callable[[], bool], timeout: float, message: str) -> None:
+    async def _wait_for(self, done: Callable[[], bool], timeout: float, message: str) -> None:
         try:
             async with asyncio.timeout(timeout):
-                await self._until(done)
+                await self.until(done)
         except TimeoutError:
             raise RequestTimedOut(message) from None
 
-    async def _until(self, done: Callable[[], bool]) -> None:
+    async def until(self, done: Callable[[], bool]) -> None:
         """Returns when `done()`; raises what it raises, and `BrokerShuttingDown`."""
         while not done():
             if self._stopping:
@@ -128,8 +127,13 @@ class PartitionDirectory:
             self._waiting.append(future)
             await future
 
-    def _notify(self) -> None:
-        """Somebody may wait for what has just changed."""
+    def close(self) -> None:
+        """Fail waiting requests, and later requests for closed partitions, with `BrokerShuttingDown`."""
+        self._stopping = True
+        self.notify()
+
+    def notify(self) -> None:
+        """Wake the waiters after a change."""
         if self._waiting:
             waiting, self._waiting = self._waiting, []
             for future in waiting:

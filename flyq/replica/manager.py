@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 
@@ -28,7 +28,6 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
-from flyq.replica.changes import Changes
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.lease import EndlessLease, Lease
@@ -37,7 +36,7 @@ from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.disk_failure import flush_rest, nothing_is_certain, say_what_may_be_lost
 from flyq.replica.driver import FrameSender, ReplicationDriver
-from flyq.replica.log_directories import NOTHING_WHOLE, Folders, halves
+from flyq.replica.log_directories import NOTHING_WHOLE, Changes, Folders, halves
 from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, keep_house, look_after
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
@@ -56,7 +55,7 @@ from flyq.storage.manager import LogManager
 _log = logging.getLogger("flyq.replica")
 
 
-class PartitionManager(PartitionDirectory):
+class PartitionManager:
     """See the module. Order of calls: `open`, `settle`, then `apply` for every delta, `stop`. `peers` carries frames to
     the other brokers, `propose` commands to consensus, without waiting; a broker that is alone needs neither."""
 
@@ -81,16 +80,15 @@ class PartitionManager(PartitionDirectory):
         scrubbing: ScrubSettings = SCRUB_DEFAULTS,
         limits: Limits | None = None,
     ) -> None:
-        super().__init__(broker_id, MetadataImage(cluster_id))
+        self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
+        # Bound directly, because every produce and fetch request looks up a partition.
+        self.get, self.local = self.directory.get, self.directory.local
+        self.follower_lag, self.led_starts = self.directory.follower_lag, self.directory.led_starts
+        self.wait_until_serving = self.directory.wait_until_serving
+        self.wait_until_gone = self.directory.wait_until_gone
+        self._broker_id = broker_id
         self._loop = asyncio.get_running_loop()
-        flusher = Flusher(
-            fs,
-            logs.data_dir,
-            flush_threads,
-            lambda error: self.context.call_soon(self.context.on_fatal, error),
-            clock=clock,
-            on_sync=None if on_sync is None else lambda seconds: self.context.call_soon(on_sync, seconds),
-        )
+        flusher = self._make_flusher(fs, logs, flush_threads, clock, on_sync)
         self.context = ReplicaContext(logs, flusher, clock, on_fatal, room=room)
         self.compactor = Compactor(self.context, compaction)
         self.indexer = Indexer(self.context, fs, indexing)
@@ -110,13 +108,35 @@ class PartitionManager(PartitionDirectory):
         """Offline partitions whose creation failed and is retried."""
         self._unrecorded_index = 0
         """Metadata index of the latest change to any partition, or 0 once it is stored."""
-        self._changes = Changes(self._carry_out, self._notify, self.context.on_fatal)
+        self._changes = Changes(self._carry_out, self.directory.notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
         self._topic_defaults = topic_defaults
         self._peers = peers
         self._limits = limits
         self._propose = propose or (lambda _: None)  # who is alone agrees with nobody
+
+    def _make_flusher(
+        self, fs: FileSystem, logs: LogManager, threads: int, clock: Clock, on_sync: Callable[[float], None] | None
+    ) -> Flusher:
+        return Flusher(
+            fs,
+            logs.data_dir,
+            threads,
+            lambda error: self.context.call_soon(self.context.on_fatal, error),
+            clock=clock,
+            on_sync=None if on_sync is None else lambda seconds: self.context.call_soon(on_sync, seconds),
+        )
+
+    @property
+    def partitions(self) -> Collection[Partition]:
+        """The partitions that this broker leads or follows."""
+        return self.directory.partitions
+
+    @property
+    def offline(self) -> dict[PartitionId, FlyqError]:
+        """The local partitions that cannot be served, and why."""
+        return self.directory.offline
 
     @property
     def quarantined(self) -> Sequence[str]:
@@ -133,7 +153,7 @@ class PartitionManager(PartitionDirectory):
     async def open(self, image: MetadataImage) -> OpenReport:
         """B1: recover every log that this broker owns, also of topics that `image` does not know yet (R7). Nothing is
         served yet, no folder is judged."""
-        self._image = image
+        self.directory.image = image
         found = self._found = await self.context.run(self._logs.identities)
         wanted = {identity.partition_id: (identity.topic, TopicConfig()) for identity in found} | self._wanted(image)
         try:
@@ -156,10 +176,12 @@ class PartitionManager(PartitionDirectory):
             lease: The broker's lease (L9), or None if no other broker can lead.
             deleted: Topics whose deletion was applied since the process started, by id.
         """
-        self._image = image
+        self.directory.image = image
         around = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
         around.lease = lease or EndlessLease(around.incarnation)
-        self.shell = ReplicationDriver(self.context, around, self._peers, self._propose, self._advanced, self._notify)
+        self.shell = ReplicationDriver(
+            self.context, around, self._peers, self._propose, self._advanced, self.directory.notify
+        )
         wanted = self._wanted(image)
         await self._reconcile(image, wanted, deleted)
         opened = {p: log for p, log in self.report.logs.items() if p in wanted and p not in self.offline}
@@ -167,9 +189,9 @@ class PartitionManager(PartitionDirectory):
         await self._folders.unmark_flushed(opened)
         for log in opened.values():
             self._serve(log)
-        for partition_id in [p for p in self.offline if p not in self._partitions]:
+        for partition_id in [p for p in self.offline if p not in self.directory.online]:
             await self._replace_damaged(partition_id)
-        await self._create([p for p in wanted if p not in self._partitions and p not in self.offline])
+        await self._create([p for p in wanted if p not in self.directory.online and p not in self.offline])
         self.indexer.start(lambda: self.partitions)
         house = keep_house(self.context, self._housekeeping_seconds, self.housekeeping)
         self._tasks = [
@@ -180,7 +202,7 @@ class PartitionManager(PartitionDirectory):
 
     async def _reconcile(self, image: MetadataImage, wanted: Wanted, deleted: Mapping[int, TopicState]) -> None:
         plan = reconcile(self._found, self.report.logs, image, deleted, self._broker_id)
-        self.offline = {p: error for p, error in self.offline.items() if p in wanted}
+        self.directory.offline = {p: error for p, error in self.offline.items() if p in wanted}
         for identity in self._found:
             if reason := plan.quarantine.get(identity.partition_id):
                 _log.error("quarantining %s (topic id %d): %s", identity.topic_partition, identity.topic_id, reason)
@@ -213,22 +235,25 @@ class PartitionManager(PartitionDirectory):
 
     def _config(self, topic: TopicState) -> TopicConfig:
         """The topic's values over the cluster's over those of this broker's own file."""
-        return parse_topic_config({**self._topic_defaults, **self._image.effective_configs(topic)})
+        return parse_topic_config({**self._topic_defaults, **self.directory.image.effective_configs(topic)})
 
     def _serve(self, log: Log) -> None:
         """Take up the replica of an open log, in the role that metadata gives it now."""
         partition_id = log.identity.partition_id
-        topic, state = self._image.topic_by_id(partition_id.topic_id), self._image.partition(partition_id)
+        topic, state = (
+            self.directory.image.topic_by_id(partition_id.topic_id),
+            self.directory.image.partition(partition_id),
+        )
         if topic is None or state is None or self.shell is None:
             return  # deleted meanwhile: its removal waits behind this
-        replica = self.shell.add(log, state, self._image.min_insync(topic), self._config(topic))
+        replica = self.shell.add(log, state, self.directory.image.min_insync(topic), self._config(topic))
         damage = damage_of(log)
         self.context.damaged_copies += bool(damage)
         partition = Partition(topic.name, replica, self.shell, self.context, damage)
-        self._partitions[partition_id] = partition
+        self.directory.online[partition_id] = partition
         self.offline.pop(partition_id, None)
         self._uncreated.discard(partition_id)
-        self._notify()
+        self.directory.notify()
 
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
         """Make new, empty logs and take them up."""
@@ -238,7 +263,7 @@ class PartitionManager(PartitionDirectory):
                 self._config(topic),
             )
             for p in partition_ids
-            if (topic := self._image.topic_by_id(p.topic_id)) is not None
+            if (topic := self.directory.image.topic_by_id(p.topic_id)) is not None
         ]
         if not wanted:
             return
@@ -247,7 +272,7 @@ class PartitionManager(PartitionDirectory):
             for log in made.values():
                 self._serve(log)
             return
-        failed = [i.partition_id for i, _ in wanted if self._image.partition(i.partition_id) is not None]
+        failed = [i.partition_id for i, _ in wanted if self.directory.image.partition(i.partition_id) is not None]
         opened = any(p in self._logs.logs for p in failed)  # only the unflushed marker is missing
         if len(failed) > 1 and not opened and not isinstance(made, StorageFull | StorageFailed):
             for half in halves(failed):
@@ -257,11 +282,14 @@ class PartitionManager(PartitionDirectory):
             _log.error("cannot create %d partitions, starting with %s: %s", len(failed), failed[0], made.message)
         self._uncreated.update(failed)
         self.offline.update(dict.fromkeys(failed, made))
-        self._notify()
+        self.directory.notify()
 
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
         """S4: a copy that nobody counts on is filled anew (M1); of one that an operator chose, what is whole counts."""
-        state, topic = self._image.partition(partition_id), self._image.topic_by_id(partition_id.topic_id)
+        state, topic = (
+            self.directory.image.partition(partition_id),
+            self.directory.image.topic_by_id(partition_id.topic_id),
+        )
         if state is None or topic is None or partition_id in self._uncreated or partition_id in self._ahead_of_metadata:
             return
         if state.leader == self._broker_id and state.recovery_epoch == state.leader_epoch:
@@ -280,7 +308,7 @@ class PartitionManager(PartitionDirectory):
 
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """Metadata has changed: the machines hear it now, the folders follow soon, in order."""
-        self._image = image
+        self.directory.image = image
         here = delta.on_broker(self._broker_id)
         for placed in here.vanished:
             self._close(placed.partition.id, placed.topic)
@@ -290,7 +318,7 @@ class PartitionManager(PartitionDirectory):
                 for state in topic.partitions:
                     self.shell.configure(state.id, self._config(topic))
         for moved in here.moved:
-            partition = self._partitions.get(moved.after.id)
+            partition = self.directory.online.get(moved.after.id)
             if partition is not None and moved.after.leader_epoch != moved.before.leader_epoch:
                 partition.moved()
         if here.appeared or here.vanished or here.moved:
@@ -299,18 +327,18 @@ class PartitionManager(PartitionDirectory):
         # the rollback from the rest.
         if delta.appeared or delta.moved or delta.reconfigured:
             self._unrecorded_index = image.index
-        self._notify()
+        self.directory.notify()
 
     def _close(self, partition_id: PartitionId, topic: TopicState) -> None:
         """Serve it no more."""
         self._uncreated.discard(partition_id)
         self.offline.pop(partition_id, None)
-        partition = self._partitions.pop(partition_id, None)
+        partition = self.directory.online.pop(partition_id, None)
         if partition is not None:
             partition.close(f"topic {topic.name} was deleted")
 
     def _advanced(self, partition_id: PartitionId) -> None:
-        partition = self._partitions.get(partition_id)
+        partition = self.directory.online.get(partition_id)
         if partition is not None:
             partition.advanced()
 
@@ -329,7 +357,7 @@ class PartitionManager(PartitionDirectory):
         try:
             async with asyncio.timeout(timeout):
                 await self._changes.all_done()
-                await self._until(lambda: all(p.replica.configured for p in self._partitions.values()))
+                await self.directory.until(lambda: all(p.replica.configured for p in self.directory.online.values()))
         except TimeoutError:
             raise RequestTimedOut("the change is accepted, but not carried out everywhere yet") from None
 
@@ -341,15 +369,17 @@ class PartitionManager(PartitionDirectory):
         if vanished:
             await self._folders.remove(vanished)
         appeared = [placed.partition.id for placed in delta.appeared if placed.partition.id not in self.offline]
-        await self._create([p for p in appeared if p not in self._partitions and self._image.partition(p) is not None])
+        await self._create(
+            [p for p in appeared if p not in self.directory.online and self.directory.image.partition(p) is not None]
+        )
         for moved in delta.moved:
             if moved.after.id in self.offline:
                 await self._replace_damaged(moved.after.id)
 
     async def housekeeping(self) -> None:
         """One round: retention, rolling by age, reindexing, and another try for what had no room."""
-        await look_after(self._partitions.values(), self.context)
-        self.compactor.consider(self._partitions.values())
+        await look_after(self.directory.online.values(), self.context)
+        self.compactor.consider(self.directory.online.values())
         try:
             await self._folders.retry()
             await self._try_again(sorted(self._uncreated))
@@ -397,22 +427,21 @@ class PartitionManager(PartitionDirectory):
         shell.act()
         try:
             async with asyncio.timeout(timeout):
-                await self._until(lambda: all(r.state.leader != self._broker_id for r in mine))
+                await self.directory.until(lambda: all(r.state.leader != self._broker_id for r in mine))
         except TimeoutError:
             _log.warning("some partitions are still led here: nobody else could take them over")
 
     async def stop(self, clean: bool) -> None:
         """B4: stop serving, flush, close all logs. Raises `StorageFailed`; then the stop counts as a crash."""
-        self._stopping = True
-        self._notify()
+        self.directory.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.compactor.stop()
         await self.indexer.stop()
-        for partition in self._partitions.values():
+        for partition in self.directory.online.values():
             partition.close("the broker is stopping")
-        self._partitions.clear()
+        self.directory.online.clear()
         try:
             if self.shell is not None:
                 await self.shell.stop(BrokerShuttingDown("the broker stops; whether the write lasts is not known"))

@@ -11,14 +11,13 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, TypeVar
 
 from flyq.groups.commits import Batch, Committing, Done
-from flyq.groups.coordinator import Coordinator
+from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment, Output, Propose
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.commands.group_commands import Commit
-from flyq.metadata.image.delta import delta_between
-from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.delta import delta_between, groups_delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
@@ -53,7 +52,7 @@ class GroupDriver:
         self._propose = propose
         self._loop = asyncio.get_running_loop()
         self._image = image
-        self.coordinator = Coordinator(broker_id, image, self._moment())
+        self.coordinator = GroupCoordinator(broker_id, image, self._moment())
         self._commits = Committing()
         self._gate = asyncio.Semaphore(MOST_PROPOSALS)
         self._tasks: set[asyncio.Task[None]] = set()

@@ -14,12 +14,11 @@ from functools import partial
 
 from flyq.broker.groups.offsets_partition import OffsetsPartition
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
-from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.metadata.image.group_image import OffsetsPartition as State
-from flyq.metadata.image.group_records import GroupsChanged
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.records import Record
+from flyq.metadata.image.records import GroupsChanged, Record
 from flyq.model.errors import CorruptLog, FlyqError, NotReady, PartitionOffline, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB

@@ -10,7 +10,7 @@ import msgspec
 from flyq.metadata.commands.commands import FenceBroker, RegisterBroker, SetFeatureLevel, UnfenceBroker
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.coordinators import coordinators_after
-from flyq.metadata.controller.decision import Decision, changed_partitions, settle_at
+from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState
 from flyq.metadata.image.records import BrokerFencingChanged, BrokerRegistered, FeatureLevelSet, Record
 from flyq.model.errors import InvalidRequest, MetadataConflict
@@ -76,7 +76,7 @@ def _reregistered(
     counted = broker_id in partition.isr or broker_id in partition.elr
     without = _without_leader(partition) if partition.leader == broker_id else partition
     isr = [member for member in without.isr if member != broker_id]
-    settled = settle_at(image, without, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
+    settled = change_isr(image, without, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
     alone = partition.replicas == (broker_id,)
     if not (alone and counted and unclean) or name in damaged:
         return settled
@@ -117,7 +117,7 @@ def fence_broker(image: MetadataImage, index: int, command: FenceBroker) -> Deci
 
     def leave(partition: PartitionState, min_insync: int) -> PartitionState:
         isr = [member for member in partition.isr if member != broker.broker_id]
-        return settle_at(image, partition, isr, min_insync, fenced=fenced)
+        return change_isr(image, partition, isr, min_insync, fenced=fenced)
 
     records = _each_partition(image, broker.broker_id, leave)
     records += coordinators_after(image, image.brokers, fenced)
@@ -134,7 +134,7 @@ def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> 
     def elect(partition: PartitionState, min_insync: int) -> PartitionState:
         if partition.leader is not None:
             return partition
-        return settle_at(image, partition, partition.isr, min_insync, fenced=fenced)
+        return change_isr(image, partition, partition.isr, min_insync, fenced=fenced)
 
     records = _each_partition(image, broker.broker_id, elect)
     records += coordinators_after(image, image.brokers, fenced)

@@ -12,9 +12,8 @@ from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
-from flyq.metadata.image.group_records import CoordinatorChange, CoordinatorsChanged, GroupsCreated
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.records import Record
+from flyq.metadata.image.records import CoordinatorChange, CoordinatorsChanged, GroupsCreated, Record
 from flyq.model.errors import NotEnoughBrokers
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from typing import TypeAlias
 
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.controller.isr_change import settle
+from flyq.metadata.controller.isr_change import apply_isr_change
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.metadata.image.records import PartitionsChanged, Record
 
@@ -14,7 +14,7 @@ Decision: TypeAlias = tuple[tuple[Record, ...], Reply]
 """Records and reply; a refusal has no records."""
 
 
-def settle_at(
+def change_isr(
     image: MetadataImage,
     partition: PartitionState,
     new_isr: Collection[int],
@@ -24,7 +24,7 @@ def settle_at(
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
     """M0 with the brokers that are fenced in `image` (or the given ones)."""
-    return settle(
+    return apply_isr_change(
         partition, new_isr, min_insync=min_insync, fenced=image.fenced if fenced is None else fenced, unclean=unclean
     )
 

@@ -15,7 +15,7 @@ from flyq.metadata.image.group_image import (
     group_cost,
     member_cost,
 )
-from flyq.metadata.image.group_records import GroupsChanged, WrittenOffset
+from flyq.metadata.image.records import GroupsChanged, WrittenOffset
 from flyq.model.errors import GroupFull
 from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES
 

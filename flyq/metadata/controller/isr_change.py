@@ -9,7 +9,7 @@ import msgspec
 from flyq.metadata.image.image import PartitionState
 
 
-def settle(
+def apply_isr_change(
     partition: PartitionState,
     new_isr: Collection[int],
     *,
@@ -17,7 +17,7 @@ def settle(
     fenced: Collection[int] = (),
     unclean: int | None = None,
 ) -> PartitionState:
-    """M0 `settle(newISR, unclean)`. `min_insync` is M; `unclean` is a broker whose copy may have lost something, which
+    """Apply rule M0. `min_insync` is M; `unclean` is a broker whose copy may have lost something, which
     the ELR may not keep. Nobody outside ISR and ELR is ever elected. Returns `partition` itself if nothing changes."""
     known = {*partition.isr, *partition.elr}
     isr = set(new_isr)

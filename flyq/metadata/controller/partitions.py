@@ -19,7 +19,7 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.brokers import recovered
-from flyq.metadata.controller.decision import Decision, settle_at
+from flyq.metadata.controller.decision import Decision, change_isr
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.records import PartitionsChanged, Record
 from flyq.model.errors import MetadataConflict, NotEnoughReplicas, UnknownTopicId
@@ -42,7 +42,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
             return partition
         changed = partition
         if command.broker_id in proposal.isr and _may_join(image, partition, proposal):
-            changed = settle_at(image, partition, proposal.isr, min_insync)
+            changed = change_isr(image, partition, proposal.isr, min_insync)
         if changed is not partition:
             return changed
         return msgspec.structs.replace(partition, partition_epoch=partition.partition_epoch + 1)
@@ -71,7 +71,7 @@ def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
         if not others - image.fenced:
             return partition
         isr = [member for member in partition.isr if member != command.broker_id]
-        return settle_at(image, partition, isr, min_insync)
+        return change_isr(image, partition, isr, min_insync)
 
     return _judge_each(image, command.partitions, judge)
 
@@ -87,7 +87,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
         if command.broker_id not in partition.replicas or partition.leader_epoch != named.leader_epoch:
             return partition
         isr = [member for member in partition.isr if member != command.broker_id]
-        settled = settle_at(image, partition, isr, min_insync, unclean=command.broker_id)
+        settled = change_isr(image, partition, isr, min_insync, unclean=command.broker_id)
         if settled.leader_epoch != partition.leader_epoch:
             return settled
         return msgspec.structs.replace(

@@ -9,9 +9,9 @@ import msgspec
 from flyq.metadata.commands.commands import AddPartitions, AlterTopicConfigs, CreateTopic, DeleteTopic
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import altered_configs, checked_configs
-from flyq.metadata.controller.decision import Decision, changed_partitions, settle_at
+from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
 from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
-from flyq.metadata.controller.isr_change import settle
+from flyq.metadata.controller.isr_change import apply_isr_change
 from flyq.metadata.controller.placement import place, place_behind
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState, min_insync_of
@@ -69,7 +69,7 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
     records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]
     min_insync = image.min_insync(changed)
     if min_insync != image.min_insync(topic):
-        records += changed_partitions(topic, [settle_at(image, p, p.isr, min_insync) for p in topic.partitions])
+        records += changed_partitions(topic, [change_isr(image, p, p.isr, min_insync) for p in topic.partitions])
     return tuple(records), Reply({"configs": configs})
 
 
@@ -98,7 +98,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
 def _new_partitions(
     image: MetadataImage, topic: TopicState, first: int, placed: list[tuple[int, ...]]
 ) -> tuple[PartitionState, ...]:
-    """M7: ISR := replicas, then settle(unfenced replicas); so the first leader epoch is 1."""
+    """M7: ISR := replicas, then apply_isr_change(unfenced replicas); so the first leader epoch is 1."""
     fenced, configs = image.fenced, image.effective_configs(topic)
     made = []
     for number, replicas in enumerate(placed, first):
@@ -106,7 +106,7 @@ def _new_partitions(
         if not unfenced:
             raise NotEnoughBrokers(f"no broker of {list(replicas)} is live; partition {number} would have no leader")
         blank = PartitionState(topic.topic_id, number, replicas, replicas, (), None, 0, 0)
-        made.append(settle(blank, unfenced, min_insync=min_insync_of(configs, len(replicas)), fenced=fenced))
+        made.append(apply_isr_change(blank, unfenced, min_insync=min_insync_of(configs, len(replicas)), fenced=fenced))
     return tuple(made)
 
 

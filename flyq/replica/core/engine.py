@@ -21,13 +21,12 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
-from flyq.replica.core.log_port import ReplicaLog
 from flyq.replica.core.messages import PartitionPush, PeerFrame, asks_only
 from flyq.replica.core.outputs import Answer, Now, Outbox, Step
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
-from flyq.replica.core.store import FOREVER
+from flyq.replica.core.store import FOREVER, ReplicaLog
 
 MAX_PARTITIONS_PER_COMMAND = 1_000
 """Of one command; the rest travels in further ones."""

@@ -23,7 +23,8 @@ from flyq.model.errors import (
     InvalidBatch,
     StorageFailed,
 )
-from flyq.replica.core.matching import Batches, clipped, first_stray
+from flyq.records.builder import clip_hole
+from flyq.records.header import BatchHeader, parse_header
 from flyq.replica.core.messages import (
     DIVERGED,
     FENCED,
@@ -41,9 +42,12 @@ from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import Store
 from flyq.storage.producers.snapshot import decode_snapshot
 from flyq.storage.producers.state import ProducerTable
+from flyq.storage.segment.epochs import LeaderEpochCache
 
 _FROM_YOUR_START: Final = 0
 """A GAP at 0 asks the leader to go on from its log start, whatever that is."""
+
+Batches = list[tuple[int, BatchHeader]]
 
 
 class LogsDisagree(StorageFailed):
@@ -339,3 +343,26 @@ class Follower:
     def flushed(self, now: Now) -> None:
         """FLO has risen."""
         self._acknowledge()
+
+
+def first_stray(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: int) -> int:
+    """The first of the batch's offsets in [start, end) that has another epoch here; `NONE` = they are the same."""
+    at, end = start, min(end, header.next_offset)
+    while at < end:
+        epoch, following = epochs.span(at)
+        if epoch != header.leader_epoch:
+            return at
+        at = following
+    return NONE
+
+
+def clipped(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview, Batches]:
+    """`batches` of `data` as they are appended at `begin`: a hole that begins before is clipped (F3)."""
+    at, header = batches[0]
+    if header.is_hole and header.base_offset < begin:
+        hole = clip_hole(header, begin)
+        rest = data[at + header.size :]
+        shift = len(hole) - at - header.size
+        moved = [(position + shift, other) for position, other in batches[1:]]
+        return memoryview(bytes(hole) + bytes(rest)), [(0, parse_header(hole)), *moved]
+    return data[at:], [(position - at, other) for position, other in batches]

@@ -23,12 +23,11 @@ from flyq.model.errors import (
     OffsetOutOfRange,
     StorageFull,
 )
-from flyq.replica.core.isr import InSync, may_join, must_leave
+from flyq.replica.core.isr import InSync, least, may_join, must_leave, new_high_watermark, quorum
 from flyq.replica.core.messages import NONE, PartitionAck
 from flyq.replica.core.outputs import Answer, FlushAll, MoveStart, Now, ReadAhead, Step
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
 from flyq.replica.core.push import Pusher
-from flyq.replica.core.quorum import least, new_high_watermark, quorum
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.files.log_types import ReadResult

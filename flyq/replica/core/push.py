@@ -6,10 +6,10 @@ Followers that have everything are left alone: a partition at rest sends nothing
 from __future__ import annotations
 
 from flyq.metadata.image.image import PartitionState
+from flyq.replica.core.isr import quorum
 from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
 from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
-from flyq.replica.core.quorum import quorum
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.replica.core.tail import Piece

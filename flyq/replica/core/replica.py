@@ -14,7 +14,6 @@ from flyq.model.errors import CorruptLog, FlyqError, NotLeader, OffsetOutOfRange
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
-from flyq.replica.core.log_port import ReplicaLog
 from flyq.replica.core.messages import PartitionAck, PartitionPush, asks_only
 from flyq.replica.core.outputs import (
     ApplyConfig,
@@ -30,7 +29,7 @@ from flyq.replica.core.outputs import (
 )
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.state import ReplicationState
-from flyq.replica.core.store import FOREVER, Store
+from flyq.replica.core.store import FOREVER, ReplicaLog, Store
 from flyq.storage.compaction.cleaner import Prepared
 
 AGAIN_SECONDS = 1.0

@@ -7,9 +7,13 @@ counts for nothing, whether it is told during the truncation or after it; `own` 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Protocol
+
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.replica.core.log_port import ReplicaLog
+from flyq.model.topic_config import TopicConfig
+from flyq.records.header import BatchHeader
 from flyq.replica.core.messages import NONE
 from flyq.replica.core.outputs import (
     ApplyConfig,
@@ -25,9 +29,50 @@ from flyq.replica.core.outputs import (
     Sync,
     Truncate,
 )
+from flyq.storage.files.log_types import AppendResult, ReadResult
 from flyq.storage.flush_policy import FlushPolicy, is_marked_unflushed
+from flyq.storage.producers.snapshot import Rows
+from flyq.storage.segment.epochs import LeaderEpochCache
 
 FOREVER = float("inf")
+
+
+class ReplicaLog(Protocol):
+    """See `storage.log.Log`, whose meanings these have."""
+
+    config: TopicConfig
+    leader_epochs: LeaderEpochCache
+
+    @property
+    def log_start_offset(self) -> int: ...
+    @property
+    def log_end_offset(self) -> int: ...
+    @property
+    def flushed_offset(self) -> int: ...
+    @property
+    def high_watermark(self) -> int: ...
+    @property
+    def high_watermark_epoch(self) -> int: ...
+    @property
+    def start_learned(self) -> int: ...
+    @property
+    def tombstone_horizon(self) -> int: ...
+    @property
+    def restarted_for(self) -> tuple[int, int]: ...
+
+    def producer_rows(self, start_offset: int) -> Rows: ...
+    def judge(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool) -> list[int] | None: ...
+    def raise_high_watermark(self, value: int, learned_in: int) -> None: ...
+    def mark_flushed(self, end: int) -> None: ...
+    def ready_to_append(self, size: int, now_ms: int) -> bool: ...
+    def append(
+        self, data: bytearray | memoryview, batches: Sequence[tuple[int, BatchHeader]], leader_epoch: int, now_ms: int
+    ) -> AppendResult: ...
+    def append_stamped(
+        self, data: bytes | bytearray | memoryview, batches: Sequence[tuple[int, BatchHeader]], now_ms: int
+    ) -> AppendResult: ...
+    def epochs_to_begin(self, batches: Sequence[tuple[int, BatchHeader]]) -> list[tuple[int, int]]: ...
+    def read(self, offset: int, max_bytes: int, up_to: int, *, cached_only: bool = False) -> ReadResult | None: ...
 
 
 class Store:

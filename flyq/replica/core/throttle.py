@@ -2,33 +2,26 @@
 
 from __future__ import annotations
 
+from flyq.security.bucket import TokenBucket
+
 
 class Throttle:
-    """A bucket of bytes that fills at `rate` (bytes/s; None = no limit) up to `burst`. It may be overdrawn by one
-    piece, so that a piece larger than the burst gets through."""
+    """An optional bandwidth limit in bytes per second. One transfer may overdraw it, so it may exceed `burst`."""
 
     def __init__(self, rate: int | None, burst: int = 4 * 1024 * 1024) -> None:
-        self._rate = rate
-        self._burst = burst
-        self._room = float(burst)
-        self._at: float | None = None
+        self._bucket = None if rate is None else TokenBucket(rate, burst, 0.0)
+        self._now = 0.0
 
     def wait_until(self, now: float) -> float:
-        """When the next piece may go (seconds); at or before `now` = at once."""
-        if self._rate is None:
-            return now
-        if self._at is not None:
-            self._room = min(self._burst, self._room + max(0.0, now - self._at) * self._rate)
-        self._at = now
-        return now if self._room > 0 else now - self._room / self._rate
+        """Return the time at which the next transfer may start."""
+        self._now = now
+        return now if self._bucket is None else now + self._bucket.wait(now)
 
-    def is_dry(self, now: float) -> bool:
-        """Would the next piece have to wait? From any thread: nothing changes."""
-        if self._rate is None or self._at is None:
-            return False
-        return self._room + max(0.0, now - self._at) * self._rate <= 0
+    def is_exhausted(self, now: float) -> bool:
+        """Whether the next transfer must wait. Safe to call from any thread."""
+        return self._bucket is not None and not self._bucket.has(1, now)
 
     def take(self, size: int) -> None:
-        """`size` bytes went out."""
-        if self._rate is not None:
-            self._room -= size
+        """Charge `size` bytes at the time of the last `wait_until`. A negative size is a refund."""
+        if self._bucket is not None:
+            self._bucket.take(size, self._now)

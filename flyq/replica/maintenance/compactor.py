@@ -121,7 +121,7 @@ class Compactor:
 
     def bandwidth_is_used_up(self) -> bool:
         """Do passes wait now because they have read and written as much as they may?"""
-        return self._throttle.is_dry(self._context.clock.monotonic())
+        return self._throttle.is_exhausted(self._context.clock.monotonic())
 
     def run(self, partition: Partition) -> int:
         """Compact a log now, all that may be, whatever its strategy says; within the bandwidth, before those that

@@ -6,14 +6,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from flyq.groups.commits import Committing, Done
-from flyq.groups.coordinator import Coordinator
+from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Answer, Moment, Propose
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker
 from flyq.metadata.commands.group_commands import Commit
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.image.delta import delta_between
-from flyq.metadata.image.group_delta import GroupsDelta, groups_delta
+from flyq.metadata.image.delta import GroupsDelta, delta_between, groups_delta
 from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, OutcomeUnknown
@@ -49,7 +48,7 @@ class Broker:
         self._pick_up()
 
     def _pick_up(self) -> None:
-        self.coordinator: Coordinator | None = None
+        self.coordinator: GroupCoordinator | None = None
         self.committing = Committing()
         self.lease = Lease(self.incarnation)
         self.answers: dict[int, Callable[[Any], None]] = {}
@@ -92,7 +91,7 @@ class Broker:
         if mine is not None and mine.incarnation == self.incarnation and mine.nonce == self.nonce():
             self.state = UP
             self.lease = Lease(self.incarnation)
-            self.coordinator = Coordinator(self.id, self.image, self.moment())
+            self.coordinator = GroupCoordinator(self.id, self.image, self.moment())
             self.beat(life)
             return
         self.incarnation = max(self.incarnation, mine.incarnation if mine else 0) + 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 from flyq.groups.offset_records import decode_offset_record
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
 from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
-from flyq.metadata.image.group_records import GroupsChanged
+from flyq.metadata.image.records import GroupsChanged
 from flyq.records.header import check_batch, parse_header
 from flyq.records.reader import decode_records
 

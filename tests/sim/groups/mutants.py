@@ -18,16 +18,16 @@ from unittest.mock import patch
 import msgspec
 
 from flyq.client.group.member import GroupMember
-from flyq.groups import coordinator_core
+from flyq.groups import coordinator as coordinator_module
 from flyq.groups.active import ActiveGroup
-from flyq.groups.coordinator import Coordinator
+from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.members import Live
 from flyq.groups.offsets_log import Step
 from flyq.metadata.commands.group_commands import ExpireOffsets, SetMember
 from flyq.metadata.controller import brokers as broker_commands
 from flyq.metadata.controller import controller, coordinators, group_membership, group_offsets
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image import group_replay
+from flyq.metadata.image import replay
 from flyq.metadata.image.tombstones import Tombstones
 from flyq.metadata.snapshot import group_snapshot as snapshot
 from flyq.model.errors import OK_CODE
@@ -201,15 +201,15 @@ def o4_answers_without_a_lease() -> Patches:
 @mutant
 def o4_a_new_coordinator_does_not_wait() -> Patches:
     """O4: a new coordinator's timers begin as if all members had been heard a session ago."""
-    yield coordinator_core, "NEW_COORDINATOR_SECONDS", -11.5
+    yield coordinator_module, "NEW_COORDINATOR_SECONDS", -11.5
 
 
 @mutant
 def o4_who_is_being_removed_is_answered() -> Patches:
     """O4: members that are to be removed go on getting good answers."""
-    beat, answer = Coordinator._beat, Coordinator._answer
+    beat, answer = GroupCoordinator._beat, GroupCoordinator._answer
 
-    def as_ever(rule: Any, self: Coordinator, *args: Any) -> None:
+    def as_ever(rule: Any, self: GroupCoordinator, *args: Any) -> None:
         live = args[-2]
         kept = live.fenced, live.leaving, live.until
         live.fenced = live.leaving = False
@@ -219,29 +219,29 @@ def o4_who_is_being_removed_is_answered() -> Patches:
             if kept[0] or kept[1]:
                 live.fenced, live.leaving, live.until = kept
 
-    yield Coordinator, "_beat", lambda self, *args: as_ever(beat, self, *args)
-    yield Coordinator, "_answer", lambda self, *args: as_ever(answer, self, *args)
+    yield GroupCoordinator, "_beat", lambda self, *args: as_ever(beat, self, *args)
+    yield GroupCoordinator, "_answer", lambda self, *args: as_ever(answer, self, *args)
 
 
 @mutant
 def o4_fenced_is_removed_at_once() -> Patches:
     """O4: an operator's removal does not wait for the member's session."""
-    fence = Coordinator.fence
+    fence = GroupCoordinator.fence
 
-    def at_once(self: Coordinator, group_id: bytes, member_id: bytes, moment: Any) -> bool:
+    def at_once(self: GroupCoordinator, group_id: bytes, member_id: bytes, moment: Any) -> bool:
         found = fence(self, group_id, member_id, moment)
         if found:
             group = self._groups[group_id]
             self._remove(group, member_id, group.live[member_id], moment, away=False)
         return found
 
-    yield Coordinator, "fence", at_once
+    yield GroupCoordinator, "fence", at_once
 
 
 @mutant
 def o4_expired_sessions_stay() -> Patches:
     """O4: nobody is removed for silence."""
-    yield Coordinator, "_expire", lambda self, moment: None
+    yield GroupCoordinator, "_expire", lambda self, moment: None
 
 
 # -- the state machine (O4, O5) -------------------------------------------------------------------------------
@@ -384,7 +384,7 @@ def o5_snapshots_lose_log_offsets() -> Patches:
 @mutant
 def o5_epochs_are_not_kept() -> Patches:
     """O5: a rebuilt log has one leader epoch."""
-    yield group_replay, "_remembered", lambda epochs: (epochs[0],) if len(epochs) > 1 else epochs
+    yield replay, "_remembered", lambda epochs: (epochs[0],) if len(epochs) > 1 else epochs
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from flyq.metadata.image.group_image import (
     OffsetsPartition,
     whole_cost,
 )
-from flyq.metadata.image.group_records import GroupsChanged
+from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot.snapshot import encode_image
 from tests.sim.groups.broker import TOMBSTONE_MS

@@ -350,7 +350,7 @@ def c1_reads_beyond_the_watermark() -> Patches:
 @mutant
 def m0_anybody_is_elected() -> Patches:
     """M0: with nobody in ISR or ELR any live replica leads."""
-    settle = partition_commands.settle_at
+    settle = partition_commands.change_isr
 
     def unclean(image: Any, partition: Any, members: Any, min_insync: int, **more: Any) -> Any:
         after = settle(image, partition, members, min_insync, **more)
@@ -368,18 +368,18 @@ def m0_anybody_is_elected() -> Patches:
         return after
 
     for module in (partition_commands, brokers):
-        yield module, "settle_at", unclean
+        yield module, "change_isr", unclean
 
 
 @mutant
 def m0_unclean_copies_stay_eligible() -> Patches:
     """M0, M1: the ELR keeps a broker whose copy may have lost something."""
-    settle = brokers.settle_at
+    settle = brokers.change_isr
 
     def keep(image: Any, partition: Any, members: Any, min_insync: int, **more: Any) -> Any:
         return settle(image, partition, members, min_insync, **{**more, "unclean": None})
 
-    yield brokers, "settle_at", keep
+    yield brokers, "change_isr", keep
 
 
 @mutant
@@ -412,7 +412,7 @@ def m3_incarnations_are_not_compared() -> Patches:
 @mutant
 def m5_m_changes_alone() -> Patches:
     """M5: min.insync.replicas changes without settling."""
-    yield topics, "settle_at", lambda image, partition, members, min_insync, **more: partition
+    yield topics, "change_isr", lambda image, partition, members, min_insync, **more: partition
 
 
 # -- lives and disks --------------------------------------------------------------------------------------------

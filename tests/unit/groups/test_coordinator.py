@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from flyq.groups.active import GATHER_SECONDS
-from flyq.groups.coordinator import Coordinator
-from flyq.groups.join_limiter import BURST, PER_SECOND, JoinRateLimiter
+from flyq.groups.coordinator import JOIN_BURST, JOINS_PER_SECOND, GroupCoordinator, JoinRateLimiter
 from flyq.groups.members import NEW_COORDINATOR_SECONDS, Answer, Moment, Propose
 from flyq.metadata.commands.commands import (
     AddPartitions,
@@ -20,8 +19,7 @@ from flyq.metadata.commands.commands import (
     encode_command,
 )
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, RemoveMember, SetGroup, SetMember
-from flyq.metadata.image.delta import delta_between
-from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.delta import delta_between, groups_delta
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
     BrokerBusy,
@@ -52,7 +50,7 @@ class Bench:
         self.index = 0
         self.now = 100.0
         self.lease = True
-        self.coordinator: Coordinator | None = None
+        self.coordinator: GroupCoordinator | None = None
         self.answers: dict[Any, GroupHeartbeatResponse] = {}
         self.proposed: list[Propose] = []
         self.seq = 0
@@ -61,7 +59,7 @@ class Bench:
         self.apply(CreateTopic("t", 4, 1))
         self.topic = 3
         self.apply(CreateOffsetsTopic(1))
-        self.coordinator = Coordinator(1, self.machine.image, self.moment())
+        self.coordinator = GroupCoordinator(1, self.machine.image, self.moment())
 
     def moment(self) -> Moment:
         return Moment(self.now, round(self.now * 1000), self.lease)
@@ -335,7 +333,7 @@ def test_others_are_sent_on() -> None:
 def test_o4_a_new_coordinator_waits_longer_than_a_session() -> None:
     bench = Bench()
     bench.joined(b"m1")
-    bench.coordinator = Coordinator(2, bench.machine.image, bench.moment())
+    bench.coordinator = GroupCoordinator(2, bench.machine.image, bench.moment())
     bench.apply(FenceBroker(1, 1))
     began = bench.now
     bench.settle(45)
@@ -352,7 +350,7 @@ def test_o4_a_new_coordinator_goes_on_where_the_other_was() -> None:
     bench.joined(b"m1")
     bench.well(b"m1", 0, 1, 2, 3)
     bench.joined(b"m2")
-    bench.coordinator = Coordinator(2, bench.machine.image, bench.moment())
+    bench.coordinator = GroupCoordinator(2, bench.machine.image, bench.moment())
     bench.apply(FenceBroker(1, 1))
     bench.settle()
     kept = [number for _, number in bench.well(b"m1", 0, 1, 2, 3).assigned]
@@ -441,16 +439,16 @@ def test_an_idle_coordinator_holds_nothing_of_idle_groups() -> None:
 
 
 def test_storms_cost_their_own_group_only() -> None:
-    storms = JoinRateLimiter()
-    assert sum(storms.may_join(b"stormy", 10 + n / 1000) for n in range(5000)) == pytest.approx(
-        BURST + 5 * PER_SECOND, abs=1
+    limiter = JoinRateLimiter()
+    assert sum(limiter.may_join(b"stormy", 10 + n / 1000) for n in range(5000)) == pytest.approx(
+        JOIN_BURST + 5 * JOINS_PER_SECOND, abs=1
     )
-    assert storms.may_join(b"calm", 15.0)
-    assert not storms.may_join(b"stormy", 15.0)
-    assert storms.may_join(b"stormy", 15.1)
+    assert limiter.may_join(b"calm", 15.0)
+    assert not limiter.may_join(b"stormy", 15.0)
+    assert limiter.may_join(b"stormy", 15.1)
     for n in range(3000):
-        storms.may_join(b"%d" % n, 16.0)
-    assert len(storms._left) == 1000
+        limiter.may_join(b"%d" % n, 16.0)
+    assert len(limiter._buckets) == 1000
 
 
 def test_a_member_that_comes_and_vanishes_a_thousand_times() -> None:

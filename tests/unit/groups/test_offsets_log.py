@@ -10,8 +10,8 @@ from flyq.groups import offsets_log
 from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
-from flyq.metadata.image.group_records import GroupsChanged, WrittenOffset
 from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.metadata.image.records import GroupsChanged, WrittenOffset
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch

@@ -36,10 +36,10 @@ from flyq.metadata.commands.group_commands import (
     SetMember,
 )
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.image.group_delta import groups_delta
+from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, whole_cost
-from flyq.metadata.image.group_records import GroupsChanged
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import cbor

@@ -76,7 +76,7 @@ def test_without_a_limit_everything_goes_at_once() -> None:
 def test_who_is_in_sync_is_never_held_back() -> None:
     bench = lagging(RATE)
     take_in(bench)
-    assert bench.around.throttle.is_dry(bench.now.seconds)
+    assert bench.around.throttle.is_exhausted(bench.now.seconds)
     bench.produce("a")
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(2)] == [True]
@@ -118,10 +118,10 @@ def test_what_is_read_for_a_follower_counts_before_it_is_read() -> None:
     spend(bench, BURST - 1)
     bench.pushes(3)
     bench.ack(3, -1, -1, code=GAP, at=0)
-    assert len(bench.out.steps) == 1 and bench.around.throttle.is_dry(bench.now.seconds)
+    assert len(bench.out.steps) == 1 and bench.around.throttle.is_exhausted(bench.now.seconds)
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
-    assert not bench.around.throttle.is_dry(bench.now.seconds + 0.01), "only what was sent is counted in the end"
+    assert not bench.around.throttle.is_exhausted(bench.now.seconds + 0.01), "only what was sent is counted in the end"
 
 
 def spend(bench: Bench, size: int) -> None:

@@ -7,7 +7,7 @@ import itertools
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.controller.isr_change import settle
+from flyq.metadata.controller.isr_change import apply_isr_change
 from flyq.metadata.image.image import PartitionState
 
 BROKERS = (3, 1, 2, 5, 4)
@@ -73,7 +73,7 @@ def test_settle_is_the_rule(
     elr = (elr & set(replicas)) - isr
     leader = data.draw(st.sampled_from([None, *sorted(isr)]))
     before = state(replicas, isr, elr, leader)
-    after = settle(before, new, min_insync=min(m, size), fenced=fenced, unclean=unclean)
+    after = apply_isr_change(before, new, min_insync=min(m, size), fenced=fenced, unclean=unclean)
     want_isr, want_elr, want_leader = oracle(before, new, min(m, size), fenced, unclean)
     assert (set(after.isr), set(after.elr), after.leader) == (want_isr, want_elr, want_leader)
     assert after.leader_epoch - before.leader_epoch == (after.leader != before.leader)
@@ -92,13 +92,13 @@ def test_settle_is_the_rule(
 def test_the_last_member_is_remembered_and_elected_again() -> None:
     """The last replica standing: it leaves the ISR, stays eligible, and leads again when it is back."""
     alone = state((1, 2, 3), {1}, {2}, 1)
-    gone = settle(alone, set(), min_insync=2, fenced={1, 2, 3})
+    gone = apply_isr_change(alone, set(), min_insync=2, fenced={1, 2, 3})
     assert (gone.isr, gone.elr, gone.leader, gone.leader_epoch) == ((), (1, 2), None, 5)
-    back = settle(gone, gone.isr, min_insync=2, fenced={1, 3})
+    back = apply_isr_change(gone, gone.isr, min_insync=2, fenced={1, 3})
     assert (back.isr, back.elr, back.leader, back.leader_epoch) == ((2,), (1,), 2, 6)
 
 
 def test_an_unclean_copy_is_not_eligible() -> None:
     alone = state((1, 2, 3), {1}, {2}, 1)
-    gone = settle(alone, set(), min_insync=2, fenced={2, 3}, unclean=1)
+    gone = apply_isr_change(alone, set(), min_insync=2, fenced={2, 3}, unclean=1)
     assert (gone.isr, gone.elr, gone.leader) == ((), (2,), None)
