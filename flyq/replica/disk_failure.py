@@ -29,7 +29,7 @@ class Markers(Protocol):
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None: ...
 
 
-def say_what_may_be_lost(
+def mark_untrusted_replicas(
     logs: Mapping[PartitionId, Log], replicas: Mapping[PartitionId, Replica], marks: Markers
 ) -> None:
     """Worker. Where the disk does not even take that, the broker's own log says it."""
@@ -38,7 +38,7 @@ def say_what_may_be_lost(
     _say(unflushed, alone, marks)
 
 
-def nothing_is_certain(owned: Iterable[PartitionId], image: MetadataImage, marks: Markers) -> None:
+def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, marks: Markers) -> None:
     """The same when the flush has failed that comes first after a crash: it covers every copy, and none is open yet."""
     states = {partition: image.partition(partition) for partition in owned}
     _say(states, {p for p, state in states.items() if state is not None and len(state.replicas) == 1}, marks)

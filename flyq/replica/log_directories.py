@@ -46,7 +46,7 @@ def halves(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Se
     return partitions[:middle], partitions[middle:]
 
 
-class Folders:
+class LogDirectories:
     """The partition directories of one broker. Only a disk failure is fatal; other errors are reported and retried."""
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -185,7 +185,7 @@ class Folders:
         return True
 
 
-class Changes:
+class DirectoryChangeQueue:
     """`carry_out` does one; `on_done` is told after each."""
 
     def __init__(

@@ -34,11 +34,11 @@ from flyq.replica.core.lease import EndlessLease, Lease
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.directory import PartitionDirectory
-from flyq.replica.disk_failure import flush_rest, nothing_is_certain, say_what_may_be_lost
+from flyq.replica.disk_failure import flush_rest, mark_all_untrusted, mark_untrusted_replicas
 from flyq.replica.driver import FrameSender, ReplicationDriver
-from flyq.replica.log_directories import NOTHING_WHOLE, Changes, Folders, halves
+from flyq.replica.log_directories import NOTHING_WHOLE, DirectoryChangeQueue, LogDirectories, halves
 from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Compactor
-from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, keep_house, look_after
+from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
 from flyq.replica.opening import damage_of, tell, why_offline
@@ -100,7 +100,7 @@ class PartitionManager:
         """Drives the machines, from `settle` on."""
         self._logs = logs
         self._cluster_id = cluster_id
-        self._folders = Folders(self.context)
+        self._log_dirs = LogDirectories(self.context)
         self._found: list[PartitionIdentity] = []
         self._ahead_of_metadata: set[PartitionId] = set()
         """Offline partitions whose log has a newer leader epoch than the metadata."""
@@ -108,7 +108,7 @@ class PartitionManager:
         """Offline partitions whose creation failed and is retried."""
         self._unrecorded_index = 0
         """Metadata index of the latest change to any partition, or 0 once it is stored."""
-        self._changes = Changes(self._carry_out, self.directory.notify, self.context.on_fatal)
+        self._changes = DirectoryChangeQueue(self._carry_out, self.directory.notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
         self._topic_defaults = topic_defaults
@@ -141,12 +141,12 @@ class PartitionManager:
     @property
     def quarantined(self) -> Sequence[str]:
         """Quarantined directories, relative to the data directory."""
-        return self._folders.quarantined
+        return self._log_dirs.quarantined
 
     @property
     def removal_errors(self) -> Sequence[str]:
         """Why directories of deleted partitions are still on disk."""
-        return self._folders.removal_errors
+        return self._log_dirs.removal_errors
 
     # -- start --------------------------------------------------------------------------------------------
 
@@ -160,7 +160,7 @@ class PartitionManager:
             self.report = await self.context.run_freeing(partial(self._logs.open_logs, wanted), self.context.run)
         except StorageFailed:
             if self._logs.flush_failed:
-                await self.context.run(nothing_is_certain, self._logs.owned, image, self._logs)
+                await self.context.run(mark_all_untrusted, self._logs.owned, image, self._logs)
             raise
         tell(self.report)
         self.offline.update(why_offline(self.report, wanted, self._logs.life.damaged.partitions))
@@ -185,15 +185,15 @@ class PartitionManager:
         wanted = self._wanted(image)
         await self._reconcile(image, wanted, deleted)
         opened = {p: log for p, log in self.report.logs.items() if p in wanted and p not in self.offline}
-        await self._folders.mark_unflushed(opened)
-        await self._folders.unmark_flushed(opened)
+        await self._log_dirs.mark_unflushed(opened)
+        await self._log_dirs.unmark_flushed(opened)
         for log in opened.values():
             self._serve(log)
         for partition_id in [p for p in self.offline if p not in self.directory.online]:
             await self._replace_damaged(partition_id)
         await self._create([p for p in wanted if p not in self.directory.online and p not in self.offline])
         self.indexer.start(lambda: self.partitions)
-        house = keep_house(self.context, self._housekeeping_seconds, self.housekeeping)
+        house = run_housekeeping(self.context, self._housekeeping_seconds, self.housekeeping)
         self._tasks = [
             self._loop.create_task(self._changes.run(), name="flyq-deltas"),
             self._loop.create_task(house, name="flyq-housekeeping"),
@@ -212,15 +212,15 @@ class PartitionManager:
         self._ahead_of_metadata = set(plan.offline)
         for partition, reason in plan.offline.items():
             self.offline[partition] = PartitionOffline(f"{reason}; see docs/runbook.md#quarantined")
-        await self._folders.purge()
-        await self._folders.quarantine(plan.quarantine)
+        await self._log_dirs.purge()
+        await self._log_dirs.quarantine(plan.quarantine)
         if plan.delete:
             _log.info("removing %d partitions of deleted topics", len(plan.delete))
         # These have no directory now. Their manifest entries would block a new topic that reuses the id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in wanted]
-        await self._folders.remove([*plan.delete, *stale])
-        self._folders.cancel_removal(stale)  # a retry could hit that new topic
-        await self._folders.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
+        await self._log_dirs.remove([*plan.delete, *stale])
+        self._log_dirs.cancel_removal(stale)  # a retry could hit that new topic
+        await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
         offsets_topic = image.groups.topic_id if image.groups is not None else None
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
 
@@ -267,7 +267,7 @@ class PartitionManager:
         ]
         if not wanted:
             return
-        made = await self._folders.create(wanted)
+        made = await self._log_dirs.create(wanted)
         if not isinstance(made, FlyqError):
             for log in made.values():
                 self._serve(log)
@@ -293,14 +293,14 @@ class PartitionManager:
         if state is None or topic is None or partition_id in self._uncreated or partition_id in self._ahead_of_metadata:
             return
         if state.leader == self._broker_id and state.recovery_epoch == state.leader_epoch:
-            opened = await self._folders.accept_loss(partition_id, topic.name, self._config(topic))
+            opened = await self._log_dirs.accept_loss(partition_id, topic.name, self._config(topic))
             if isinstance(opened, Log):
                 self._serve(opened)
             if not isinstance(opened, NOTHING_WHOLE):
                 return
         elif len(state.replicas) == 1 or self._broker_id in state.isr or self._broker_id in state.elr:
             return
-        if await self._folders.set_aside(partition_id):
+        if await self._log_dirs.set_aside(partition_id):
             self.offline.pop(partition_id, None)
             await self._create([partition_id])
 
@@ -367,7 +367,7 @@ class PartitionManager:
             if self.shell is not None:
                 await self.shell.runner.idle(partition_id)
         if vanished:
-            await self._folders.remove(vanished)
+            await self._log_dirs.remove(vanished)
         appeared = [placed.partition.id for placed in delta.appeared if placed.partition.id not in self.offline]
         await self._create(
             [p for p in appeared if p not in self.directory.online and self.directory.image.partition(p) is not None]
@@ -378,10 +378,10 @@ class PartitionManager:
 
     async def housekeeping(self) -> None:
         """One round: retention, rolling by age, reindexing, and another try for what had no room."""
-        await look_after(self.directory.online.values(), self.context)
+        await maintain_logs(self.directory.online.values(), self.context)
         self.compactor.consider(self.directory.online.values())
         try:
-            await self._folders.retry()
+            await self._log_dirs.retry()
             await self._try_again(sorted(self._uncreated))
         except StorageFailed as error:
             self.context.on_fatal(error)
@@ -404,7 +404,7 @@ class PartitionManager:
         """What had no room: the log may be open already, and only its marker could not be written."""
         opened = {p: self._logs.logs[p] for p in wanted if p in self._logs.logs}
         try:
-            await self._folders.mark_unflushed(opened)
+            await self._log_dirs.mark_unflushed(opened)
             for log in opened.values():
                 self._serve(log)
         except FlyqError as error:
@@ -461,4 +461,4 @@ class PartitionManager:
     async def last_words(self) -> None:
         """S3: the disk has failed; say durably what can no longer be trusted."""
         replicas = self.shell.fleet.replicas if self.shell is not None else {}
-        await self.context.run(say_what_may_be_lost, dict(self._logs.logs), dict(replicas), self._logs)
+        await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)

@@ -17,7 +17,7 @@ HOUSEKEEPING_SECONDS = 5.0
 CHECKPOINT_SECONDS = 60.0
 
 
-async def keep_house(context: ReplicaContext, seconds: float, a_round: Callable[[], Awaitable[None]]) -> None:
+async def run_housekeeping(context: ReplicaContext, seconds: float, a_round: Callable[[], Awaitable[None]]) -> None:
     """Until cancelled: `a_round` after every pause of `seconds`, or when one is wanted; a checkpoint now and then."""
     loop = asyncio.get_running_loop()
     checkpoint_due = loop.time() + CHECKPOINT_SECONDS
@@ -32,7 +32,7 @@ async def keep_house(context: ReplicaContext, seconds: float, a_round: Callable[
             await _checkpoint(context)
 
 
-async def look_after(partitions: Iterable[Partition], context: ReplicaContext) -> None:
+async def maintain_logs(partitions: Iterable[Partition], context: ReplicaContext) -> None:
     """One round of upkeep; what goes wrong with one partition concerns no other."""
     for partition in list(partitions):
         try:

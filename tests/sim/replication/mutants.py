@@ -464,7 +464,7 @@ def b3_marks_go_before_the_flush() -> Patches:
 @mutant
 def s3_no_last_words() -> Patches:
     """S3: after a failed flush the next life is told nothing."""
-    yield node, "say_what_may_be_lost", lambda logs, replicas, marks: None
+    yield node, "mark_untrusted_replicas", lambda logs, replicas, marks: None
 
 
 @mutant

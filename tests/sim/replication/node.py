@@ -22,7 +22,7 @@ from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.outputs import Now, Step, Sync
 from flyq.replica.core.state import Limits, ReplicationState
-from flyq.replica.disk_failure import say_what_may_be_lost
+from flyq.replica.disk_failure import mark_untrusted_replicas
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import Sessions
 from flyq.replica.steps import perform
@@ -438,7 +438,7 @@ class Node:
         assert self.manager is not None
         self.fs.heal()
         self.world.oracle.flush_failed(self)
-        say_what_may_be_lost(self.manager.logs, self.fleet.replicas if self.fleet else {}, self.manager)
+        mark_untrusted_replicas(self.manager.logs, self.fleet.replicas if self.fleet else {}, self.manager)
         self.world.die(self, power=False)
 
     def stop(self) -> None:

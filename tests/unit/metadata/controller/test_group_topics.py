@@ -14,7 +14,7 @@ from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import GroupHasMembers, InvalidRequest, OffsetConflict
 from flyq.model.ids import START_MEMBER
-from tests.unit.metadata.test_groups import TOPIC, Cluster, G, register
+from tests.unit.metadata.controller.test_groups import TOPIC, Cluster, G, register
 
 
 def with_commit(*, upgraded: bool = True) -> Cluster:

@@ -26,8 +26,8 @@ from tests.sim.raft.mutants import EDITS, LIBRARY_EDITS, OLD_REPLIES_COUNT, RECE
 from tests.sim.raft.run import run_seed
 from tests.support.mutation import Edit
 from tests.support.raft_bench import LONG, Bench, ask, follower, log, quiet
-from tests.unit.raft import test_machine_appends as appends
-from tests.unit.raft import test_machine_elections as elections
+from tests.unit.raft.core import test_machine_appends as appends
+from tests.unit.raft.core import test_machine_elections as elections
 
 
 def test_a_sole_voter_leads_and_commits_only_what_is_durable() -> None:
