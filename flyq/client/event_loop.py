@@ -6,6 +6,7 @@ import asyncio
 import os
 import threading
 import weakref
+from typing import Any
 
 from flyq.model.errors import UsageError
 
@@ -69,3 +70,33 @@ def _after_fork() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
+
+
+class CooperativeYield:
+    """One producer's. `owed` are tasks whose cancellation is put off: they `pay` before they do anything else."""
+
+    def __init__(self) -> None:
+        self.owed: set[asyncio.Task[Any]] = set()
+
+    async def take(self) -> None:
+        """Let the loop run once. Never ends as cancelled."""
+        try:
+            await asyncio.sleep(0)
+        except asyncio.CancelledError as error:
+            task = asyncio.current_task()
+            assert task is not None
+            self.owed.add(task)
+            asyncio.get_running_loop().call_soon(self._cancel, task, error.args)
+
+    async def pay(self) -> None:
+        """At the start of a call: be cancelled now if that is owed."""
+        if asyncio.current_task() in self.owed:
+            await asyncio.sleep(0)
+
+    def _cancel(self, task: asyncio.Task[Any], message: tuple[Any, ...]) -> None:
+        """The task waits for something else, or has ended. Whoever cancelled it may have taken that back, as
+        `asyncio.timeout` does at the end of its block."""
+        self.owed.discard(task)
+        if task.cancelling():
+            task.uncancel()  # it is the same cancellation, not another one
+            task.cancel(*message)

@@ -14,7 +14,7 @@ import pytest
 import flyq
 from flyq import TopicPartition
 from flyq.client.api import Client
-from flyq.client.consumer.partition_state import PartitionState
+from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.records import OffsetAndTimestamp
 from flyq.model import errors as e
 from flyq.model.messages import core as m

@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from random import Random
 from typing import Any, TypeVar
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.broker_selector import BrokerSelector
 from flyq.client.cluster.connection import Connection, Connector
@@ -22,7 +21,7 @@ from flyq.client.cluster.metadata import MetadataCache, TopicView
 from flyq.client.cluster.refresher import Refresher
 from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
-from flyq.client.producer.sequences import Identity
+from flyq.client.retry import Backoff
 from flyq.client.settings import ClientSettings
 from flyq.model.errors import (
     BrokerUnreachable,
@@ -73,7 +72,7 @@ class Cluster:
         self.events = events or Notifier()
         self.random = random or Random()
         self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
-        self.spare_identities: list[Identity] = []
+        self.spare_identities: list[tuple[int, int]] = []
         """Left by closed producers for the next ones."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Called whenever another cluster is found in place of this one."""

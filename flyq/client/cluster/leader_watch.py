@@ -12,8 +12,8 @@ import contextlib
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Protocol
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.metadata import MetadataCache
+from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BrokerShuttingDown,
     BrokerUnreachable,

@@ -18,9 +18,9 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import first_error, list_offsets
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.decode import check, is_heavy, to_records
+from flyq.client.consumer.fetch_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
-from flyq.client.consumer.partition_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.pending_records import Chunk, Gathered
 from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
 from flyq.client.retry import Retry

@@ -17,8 +17,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leader_watch import Behind, is_leadership
 from flyq.client.cluster.metadata import PartitionView
-from flyq.client.consumer.fetch_state import FetchPlan, FetchState, Ticket
-from flyq.client.consumer.partition_state import POLICY, PartitionState
+from flyq.client.consumer.fetch_state import POLICY, FetchPlan, FetchState, PartitionState, Ticket
 from flyq.client.consumer.position_resolver import PositionResolver
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (

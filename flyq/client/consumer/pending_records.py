@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from flyq.client.consumer.partition_state import PartitionState
+from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.records import ConsumerRecord
 from flyq.model.ids import TopicPartition
 

@@ -10,8 +10,7 @@ from collections.abc import Callable
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
-from flyq.client.consumer.fetch_state import FetchState, Ticket
-from flyq.client.consumer.partition_state import PartitionState, Reset
+from flyq.client.consumer.fetch_state import FetchState, PartitionState, Reset, Ticket
 from flyq.model.errors import (
     FlyqError,
     OffsetOutOfRange,

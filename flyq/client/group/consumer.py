@@ -13,13 +13,19 @@ from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.consumer import Consumer
+from flyq.client.consumer.fetch_state import Reset
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.consumer.partition_state import Reset
 from flyq.client.consumer.pending_records import Chunk, Gathered
 from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.commit_checks import beyond_what_was_read, checked_offset, refuse_lost, refuse_past_end
 from flyq.client.group.heartbeats import Heartbeats
-from flyq.client.group.offsets import as_offset, fetch_committed
+from flyq.client.group.offsets import (
+    as_offset,
+    beyond_what_was_read,
+    checked_offset,
+    fetch_committed,
+    refuse_lost,
+    refuse_past_end,
+)
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets

@@ -4,22 +4,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.group.commit_checks import checked_offset
+from flyq.client.cluster.leaders import list_offsets
+from flyq.client.consumer.fetch_state import POLICY, FetchState, Reset
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.records import OffsetAndMetadata
+from flyq.host.clock import SystemClock
 from flyq.model.errors import (
+    CommitFailed,
     FlyqError,
+    OffsetConflict,
+    OffsetOutOfRange,
     OutcomeUnknown,
     RequestTimedOut,
     UnknownTopicId,
     UsageError,
     error_from_code,
 )
+from flyq.model.ids import START_MEMBER, TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_OFFSET_METADATA
-from flyq.model.messages.core import PartitionRef
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, PartitionRef
 from flyq.model.messages.offset import (
     CommittedPartition,
     OffsetCommitPartition,
@@ -33,6 +41,9 @@ from flyq.protocol import apis
 
 RETRY_SECONDS = 1.0
 """A commit without an answer is sent again after that, with the same epoch and seq (O1); after that ever later."""
+
+_OFFSETS = 2**62
+"""No log comes near: what is above is a mistake."""
 
 
 async def fetch_committed(
@@ -112,3 +123,92 @@ async def send_commit(
         if left:
             await asyncio.sleep(pause)
     return outcome
+
+
+def checked_offset(offset: object) -> OffsetAndMetadata:
+    """What a user wants to commit. Raises `UsageError`."""
+    found = OffsetAndMetadata(offset) if type(offset) is int else offset
+    if not isinstance(found, OffsetAndMetadata):
+        raise UsageError(f"an offset is a number or an OffsetAndMetadata, not {offset!r}")
+    if type(found.offset) is not int or not 0 <= found.offset < _OFFSETS:
+        raise UsageError(f"an offset is a number from 0 on, below 2^62, not {found.offset!r}")
+    return found
+
+
+def beyond_what_was_read(wanted: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
+    """Offsets that may be past the end, for all that this consumer knows: ends are to be asked for."""
+    return {
+        holding.tp: at.offset
+        for holding, at in wanted.items()
+        if holding.tp is not None
+        and (holding.state is None or at.offset > max(holding.state.position, holding.state.high_watermark))
+    }
+
+
+def refuse_past_end(offsets: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]) -> None:
+    """Raises `OffsetOutOfRange` (details: offset, end)."""
+    for tp, offset in offsets.items():
+        if offset > ends[tp]:
+            raise OffsetOutOfRange(
+                f"{tp}: offset {offset} cannot be committed: the partition ends at {ends[tp]}",
+                {"offset": offset, "end": ends[tp]},
+            )
+
+
+def refuse_lost(partitions: Collection[TopicPartition]) -> None:
+    """Raises `CommitFailed`, if there are any that the consumer has no more."""
+    if partitions:
+        raise CommitFailed(
+            f"{', '.join(map(str, partitions))} cannot be committed: not this consumer's any more. The records after "
+            "the committed offset go to another member. Was a record held for longer than max_poll_interval_ms?"
+        )
+
+
+async def store_log_ends(
+    cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int]
+) -> dict[PartitionKey, Reset]:
+    """Store the current end as the start offset of each partition that has no offset in the group.
+
+    An unavailable partition must not keep the others from being consumed, so failures are left to the consumer that
+    is assigned the partition. Return a lookup by the current time for each partition whose end is unknown.
+    """
+    timeout = cluster.settings.request_timeout_ms / 4000  # three steps, and time is left to join
+    keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
+    unknown = set(keys.values())
+    with suppress(FlyqError):
+        stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout)
+        missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
+        ends = await list_offsets(cluster, missing, timeout=timeout)
+        offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}
+        unknown = {keys[tp] for tp in missing} - offsets.keys()
+        await store_start_offsets(cluster, group, offsets, timeout)
+    return dict.fromkeys(unknown, Reset(SystemClock().wall_ms()))
+
+
+async def store_start_offsets(
+    cluster: Cluster, group: bytes, offsets: Mapping[PartitionKey, int], timeout: float
+) -> bool:
+    """Store start offsets within `timeout` seconds. Return whether every partition has an offset now."""
+    deadline = asyncio.get_running_loop().time() + timeout
+    parts = [OffsetCommitPartition(*key, offset, previous=0) for key, offset in offsets.items()]
+    stored = True
+    for at in range(0, len(parts), MAX_COMMIT_ENTRIES):
+        request = OffsetCommitRequest(group, START_MEMBER, 0, 1, parts[at : at + MAX_COMMIT_ENTRIES])
+        results = (await send_commit(cluster, request, deadline)).values()
+        stored &= all(isinstance(result, OffsetConflict) for result in results if isinstance(result, FlyqError))
+    return stored
+
+
+def set_position(
+    fetch: FetchState, holding: AssignedPartition, entry: CommittedPartition, fallback: Reset | None
+) -> None:
+    """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
+    state = holding.state
+    assert state is not None
+    holding.begin_at(None if entry.initial else as_offset(entry), entry.index)
+    if entry.initial and (entry.offset == 0 or state.reset == POLICY["earliest"]):
+        fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
+    elif entry.offset >= 0:
+        fetch.move(state, entry.offset)
+    elif fallback is not None:
+        fetch.look_up(state, fallback)

@@ -14,15 +14,14 @@ from typing import Any
 from flyq.client import listener as listeners
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
+from flyq.client.consumer.fetch_state import POLICY, Reset
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.consumer.partition_state import POLICY, Reset
 from flyq.client.events import log
-from flyq.client.group import start_offsets
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Progress, Taken, Trouble
-from flyq.client.group.offsets import fetch_committed
+from flyq.client.group.offsets import fetch_committed, set_position, store_start_offsets
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
@@ -251,7 +250,7 @@ class Rebalance:
                 await self._fetcher.wait(None)
                 continue
             known = {h.key: offset for h, offset in offsets.items() if offset >= 0}
-            if not await start_offsets.store(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
+            if not await store_start_offsets(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
                 await self.commit_due(offsets)  # older brokers refuse start offsets once a group has members
             waiting = [holding for holding in waiting if holding not in offsets]
             self._unstored -= offsets.keys()
@@ -268,7 +267,7 @@ class Rebalance:
         state.assign(chosen.items(), Reset(AT_EARLIEST) if is_new else self._policy)
         reading = state.partitions[tp]
         self._holdings.place(holding, tp, reading)
-        start_offsets.set_position(state, holding, entry, self.start_times.get(holding.key))
+        set_position(state, holding, entry, self.start_times.get(holding.key))
         if (offset := self._seeks.pop(holding.key, None)) is not None:
             state.move(reading, offset)
             holding.moved(offset)

@@ -22,8 +22,7 @@ from typing import NamedTuple
 from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
-from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.commit_tracker import CommitTracker
+from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.dead_letters import DeadLetters
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession

@@ -11,15 +11,14 @@ from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
+from flyq.client.consumer.fetch_state import POLICY, Reset
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.consumer.partition_state import POLICY, Reset
-from flyq.client.group import start_offsets
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.member import GroupMember, PartitionKey
 from flyq.client.group.membership import Event, Membership, Stamp
-from flyq.client.group.offsets import fetch_committed
+from flyq.client.group.offsets import fetch_committed, set_position, store_log_ends
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
@@ -129,7 +128,7 @@ class GroupSession:
 
     async def _store_start(self, topic_ids: Mapping[TopicPartition, int]) -> None:
         if self.stores_start:
-            self._start_times.update(await start_offsets.store_log_ends(self._cluster, self._group.group_id, topic_ids))
+            self._start_times.update(await store_log_ends(self._cluster, self._group.group_id, topic_ids))
 
     def _tell(self, events: list[Event]) -> None:
         """In the thread of heartbeats."""
@@ -172,7 +171,7 @@ class GroupSession:
             holding.ready = True
             self.holdings.add(holding)
             self.holdings.place(holding, tp, state.partitions[tp])
-            start_offsets.set_position(state, holding, found[holding.key], self._start_times.get(holding.key))
+            set_position(state, holding, found[holding.key], self._start_times.get(holding.key))
         self._fetcher.changed()
         self.start_committing()
 

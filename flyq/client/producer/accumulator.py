@@ -13,13 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import Partitioner
-from flyq.client.producer.batch import EMPTY_SIZE, Batch
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.rebatch import rebatch
 from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, unknown_delivery
+from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
     CorruptBatch,
@@ -510,3 +509,46 @@ def check_timestamp(timestamp: int) -> int:
     if type(timestamp) is not int or not 0 <= timestamp <= _LARGEST_TIMESTAMP:
         raise InvalidRecord(f"a timestamp is milliseconds since 1970, not {timestamp!r}")
     return timestamp
+
+
+def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
+    """Replace a batch. Its deliveries get their outcomes from the new batches.
+
+    Args:
+        batch: A batch that is known not to be in the log.
+        limit: The largest size of a new batch. A larger record gets a batch of its own.
+        topic: If given, records without an explicit partition are partitioned again for this topic.
+
+    Returns:
+        The new batches, in order within each partition.
+    """
+    explicit = {index for start, count in batch.explicit for index in range(start, start + count)}
+    parts: list[Batch] = []
+    last: dict[int, Batch] = {}
+    deliveries: list[Delivery] = []
+    for index, (key, value, headers, timestamp) in enumerate(batch.records()):
+        if topic is None or index in explicit:
+            partition = batch.partition
+        elif key is None:
+            partition = topic.partitioner.for_keyless(topic.count)
+        else:
+            partition = topic.partitioner.for_key(key, topic.count)
+        size = record_size(key, value, headers)
+        part = last.get(partition)
+        if part is None or part.size + size > limit:
+            part = last[partition] = Batch(batch.topic, partition, 0.0, batch.deadline)
+            parts.append(part)
+        position = len(part.values)
+        if index in explicit:
+            part.explicit.append((position, 1))
+        if headers:
+            part.headers[position] = headers
+        if timestamp != part.timestamp:
+            part.begin_run(timestamp)
+        if key is not None:
+            part.add_keys((key,))
+        part.values.append(value)
+        part.size += size
+        deliveries.append(Delivery(part, position))
+    batch.replace_with(parts, deliveries)
+    return parts

@@ -82,7 +82,7 @@ class IdentitySource:
     async def _ask(self, before: Identity | None) -> Identity:
         # Only for the first identity: if that one was fenced, older spares probably are too.
         if self._sequencer.identity is None and self._cluster.spare_identities:
-            return self._cluster.spare_identities.pop()
+            return Identity(*self._cluster.spare_identities.pop())
         request = InitProducerIdRequest() if before is None else InitProducerIdRequest(*before)
         answer = await self._cluster.ask_any(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
         return Identity(answer.producer_id, answer.producer_epoch)

@@ -12,8 +12,7 @@ from types import TracebackType
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cooperative_yield import CooperativeYield
-from flyq.client.event_loop import LoopOwner, check_loop
+from flyq.client.event_loop import CooperativeYield, LoopOwner, check_loop
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import Accumulator, check_timestamp

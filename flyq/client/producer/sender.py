@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
@@ -17,7 +17,6 @@ from flyq.client.producer.batch import Batch
 from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_copies
 from flyq.client.producer.failover import Failover, Outstanding
 from flyq.client.producer.identity import IdentitySource
-from flyq.client.producer.in_flight import InFlightRequests, hold
 from flyq.client.producer.queues import PartitionQueue
 from flyq.client.producer.topics import Topics
 from flyq.client.settings import ProducerSettings
@@ -40,6 +39,33 @@ from flyq.protocol import apis
 _GRACE = 1.0
 """Seconds that the client waits longer than it lets the broker wait."""
 _NEVER = float("inf")
+
+
+class InFlightRequests:
+    """To one broker. What waits has no other way until somebody lets it go on."""
+
+    __slots__ = ("in_flight", "waiting")
+
+    def __init__(self) -> None:
+        self.in_flight = 0
+        self.waiting: list[PartitionQueue] = []
+
+    def wait(self, queues: Sequence[PartitionQueue]) -> None:
+        """There are enough requests under way."""
+        hold(queues)
+        self.waiting.extend(queues)
+
+    def go_on(self) -> None:
+        """There may be room, or another way."""
+        for queue in self.waiting:
+            queue.retry_at = 0.0
+        self.waiting.clear()
+
+
+def hold(queues: Sequence[PartitionQueue]) -> None:
+    """Not ready until somebody says so."""
+    for queue in queues:
+        queue.retry_at = float("inf")
 
 
 class Sender:

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.events import KINDS, Notifier, StateEvent
+from flyq.client.retry import Backoff
 from flyq.client.settings import ClientSettings, ConsumerSettings, ProducerSettings
 from flyq.model.errors import FlyqError, UnsupportedCodec, UsageError
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.leader_watch import Behind, LeaderWatch, is_leadership
 from flyq.client.cluster.metadata import MetadataCache
+from flyq.client.retry import Backoff
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import BrokerInfo, MetadataResponse, PartitionInfo, TopicInfo

@@ -9,10 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.metadata import PartitionView
-from flyq.client.consumer.fetch_state import FetchPlan, FetchState
-from flyq.client.consumer.partition_state import PartitionState, Reset
+from flyq.client.consumer.fetch_state import FetchPlan, FetchState, PartitionState, Reset
+from flyq.client.retry import Backoff
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, NotLeader, UnknownTopic
 from flyq.model.ids import TopicPartition

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from random import Random
 
-from flyq.client.backoff import Backoff
-from flyq.client.consumer.fetch_state import FetchState
-from flyq.client.consumer.partition_state import PartitionState
+from flyq.client.consumer.fetch_state import FetchState, PartitionState
 from flyq.client.consumer.pending_records import Chunk, Gathered
 from flyq.client.records import ConsumerRecord
+from flyq.client.retry import Backoff
 from flyq.client.settings import ConsumerSettings
 from flyq.model.ids import TopicPartition
 

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.metadata import PartitionView, TopicView
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import PER_RECORD, Accumulator, check_timestamp
 from flyq.client.producer.batch import EMPTY_SIZE, Batch
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
     ConnectionLost,

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.metadata import PartitionView, TopicView
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.queues import Span, TopicQueues
+from flyq.client.retry import Backoff
 from flyq.records.builder import record_size
 from flyq.records.message import Message
 from flyq.records.reader import read_records

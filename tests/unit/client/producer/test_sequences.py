@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from flyq.client.backoff import Backoff
 from flyq.client.cluster.metadata import PartitionView, TopicView
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.sequences import MAX_NUMBERED, Identity, Sequencer
+from flyq.client.retry import Backoff
 from flyq.model.errors import (
     ConnectionLost,
     DeliveryTimeout,
