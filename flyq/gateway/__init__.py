@@ -1,1 +1,1 @@
-"""The client port: aiohttp in front, frames behind an upgrade, health, metrics and read-only REST beside it."""
+"""The client port: the native protocol upgrade, health, metrics, read-only REST and the dashboard."""

@@ -121,7 +121,7 @@ class Gateway:
             await self._runner.cleanup()
             self._runner = None
             raise BrokerUnreachable(
-                f"cannot listen on {host}:{port}: {error.strerror or error}; stop what uses the port, or choose another"
+                f"cannot listen on {host}:{port}: {error.strerror or error}; free the port or choose another"
             ) from None
         self.port = _port_of(self._server.sockets)
 
@@ -182,7 +182,7 @@ class Gateway:
         )
         if reason is not None:
             self.counts.turned_away += 1
-            _log.warning("request of %s refused: %s", request.remote, reason)
+            _log.warning("request from %s refused: %s", request.remote, reason)
             return error_response(NotAuthorized(reason), 403)
         try:
             if self._who is not None:
@@ -191,9 +191,9 @@ class Gateway:
         except FlyqError as error:
             return error_response(error) if self._who is None else _refused(request, error)
         except web.HTTPNotFound:
-            return error_response(UnknownApi(f"there is nothing at {request.path[:200]}"), 404)
+            return error_response(UnknownApi(f"path not found: {request.path[:200]}"), 404)
         except web.HTTPMethodNotAllowed as error:
-            response = error_response(InvalidRequest(f"{request.path[:200]} can only be read"), 405)
+            response = error_response(InvalidRequest(f"{request.path[:200]} is read-only"), 405)
             response.headers["Allow"] = ", ".join(sorted(error.allowed_methods))
             return response
         except web.HTTPException as error:
@@ -212,7 +212,7 @@ class Gateway:
         facts = self._facts()
         if not facts.failure or self._sees_cluster(request):
             return facts
-        return msgspec.structs.replace(facts, failure="its log says why")
+        return msgspec.structs.replace(facts, failure="see the broker's log")
 
     async def _healthz(self, request: web.Request) -> web.Response:
         """Its reasons name topics: in words they are for those who may know."""
@@ -225,7 +225,7 @@ class Gateway:
     async def _read_metrics(self, request: web.Request) -> web.Response:
         if self._logins is not None and not self._sees_cluster(request):
             self._logins.kept_out(address_of(request), session_of(request))
-            raise NotAuthorized("metrics are for who may describe the cluster")
+            raise NotAuthorized("reading metrics requires the describe permission on the cluster")
         text = await self._metrics.text()
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store"})
 

@@ -1,6 +1,4 @@
-"""`/ui`: the dashboard's files, which lie beside this module. They are the same for everybody and hold no data; all
-that the page shows it asks for itself.
-"""
+"""Serve the dashboard's static files at `/ui`. They contain no cluster data."""
 
 from __future__ import annotations
 
@@ -67,7 +65,7 @@ class Assets:
             self._files = await asyncio.to_thread(read_files, FOLDER)
         found = self._files.get(request.match_info.get("name") or "index.html")
         if found is None:
-            raise UnknownApi(f"there is nothing at {request.path[:200]}")
+            raise UnknownApi(f"path not found: {request.path[:200]}")
         headers = {**SECURITY, "Cache-Control": "no-cache", "ETag": found.tag}
         if request.headers.get("If-None-Match") == found.tag:
             return web.Response(status=304, headers=headers)

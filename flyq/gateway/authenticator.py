@@ -1,4 +1,4 @@
-"""Who sends an HTTP request: by a token (`Authorization: Bearer`), the cookie of the login page, or a certificate."""
+"""Authenticate HTTP requests by bearer token, login cookie or client certificate."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class HttpAuthenticator:
         """The same, and raises `NotAuthorized` for a stranger where strangers have no business."""
         session = self.note(request)
         if session is None and self._logins.asks():
-            raise NotAuthorized("this cluster asks who you are: log in first")
+            raise NotAuthorized("authentication required: log in at /login or send a bearer token")
         return session
 
     def _session(self, request: web.Request) -> Session | None:
@@ -41,7 +41,7 @@ class HttpAuthenticator:
         if shown is not None:
             scheme, _, token = shown.partition(" ")
             if scheme.lower() != "bearer":
-                raise AuthenticationFailed("the header Authorization holds a token: Bearer flyq_ID_SECRET")
+                raise AuthenticationFailed("the Authorization header must be Bearer flyq_ID_SECRET")
             return self._logins.by_token(address_of(request), token.strip())
         cookie = request.cookies.get(COOKIE)
         session = self._logins.by_cookie(cookie) if cookie else None

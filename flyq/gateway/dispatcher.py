@@ -1,4 +1,4 @@
-"""Questions of HTTP clients to the broker's pipeline, as any other request; and the same one to all brokers at once."""
+"""Send requests through the broker's pipeline on behalf of HTTP clients, to one broker or to all."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class RequestDispatcher:
         if inspect.isawaitable(result):
             result = await result
         if not isinstance(result, Reply) or not isinstance(result.message, kind):
-            raise FlyqError(f"{api.name} was not answered")
+            raise FlyqError(f"{api.name} returned no response")
         return result.message, b"".join(result.payload)
 
     async def brokers(self, request: web.Request) -> list[int]:
@@ -68,7 +68,7 @@ def broker_of(request: web.Request) -> int | None:
 def number(text: str, name: str, low: int, high: int) -> int:
     """A whole number of a query. Raises `InvalidRequest`."""
     if not (text.isascii() and text.isdigit() and len(text) < 20 and low <= int(text) <= high):
-        raise InvalidRequest(f"`{name}` is a number from {low} to {high}, not {text[:20]!r}")
+        raise InvalidRequest(f"`{name}` must be a number from {low} to {high}, not {text[:20]!r}")
     return int(text)
 
 
@@ -76,5 +76,5 @@ def partition_of(text: str, topic: str, count: int) -> int:
     """One of the topic's `count` partitions, named in a query. Raises `InvalidRequest`, `UnknownPartition`."""
     partition = number(text, "partition", 0, 2**31 - 1)
     if partition >= count:
-        raise UnknownPartition(f"topic {topic!r} has the partitions 0 to {count - 1}, not {partition}")
+        raise UnknownPartition(f"topic {topic!r} has partitions 0 to {count - 1}, not {partition}")
     return partition

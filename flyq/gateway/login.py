@@ -1,6 +1,4 @@
-"""`/login`: a page for people whose browser is to see what a cluster shows only to its users. It takes a name and a
-password, or a token, and leaves a cookie that scripts cannot read and other sites cannot use.
-"""
+"""`/login`: exchange a password or token for an HttpOnly, SameSite session cookie."""
 
 from __future__ import annotations
 
@@ -37,7 +35,7 @@ input, button { font: inherit; padding: .5rem; margin: .3rem 0 1rem }
 <p role="alert">%s</p>
 <form method="post" action="/login">
 <label>User <input name="user" autocomplete="username" autofocus></label>
-<label>Password, or a token without a user
+<label>Password, or token (leave User empty)
 <input name="password" type="password" autocomplete="current-password" required></label>
 <button>Log in</button>
 </form>
@@ -66,11 +64,11 @@ class LoginPage:
         # another charset could take long to read, and nobody is served meanwhile
         charset = (request.charset or "utf-8").lower()
         if request.content_type != "application/x-www-form-urlencoded" or charset != "utf-8":
-            raise InvalidRequest("this takes the form of its own page")
+            raise InvalidRequest("expected the form submitted by the login page")
         try:
             fields = await request.post()
         except (UnicodeDecodeError, ConnectionError, web.RequestPayloadError):
-            raise InvalidRequest("the form cannot be read to its end") from None
+            raise InvalidRequest("the form is incomplete or malformed") from None
         user, password = (str(fields.get(name, ""))[: 4 * KIB] for name in ("user", "password"))
         try:
             cookie = await self._cookie(address_of(request), user.strip(), password)

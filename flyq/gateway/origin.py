@@ -1,9 +1,4 @@
-"""Who may talk HTTP to the client port: keeps a web page from using the broker of whoever looks at it.
-
-Two attacks: a page of another origin sends requests here (the browser names it in `Origin` or `Sec-Fetch-Site`), and
-DNS rebinding, where a page's own name is made to point here (its name stands in `Host`). Pure functions of header
-values.
-"""
+"""Reject cross-origin requests (by `Origin` and `Sec-Fetch-Site`) and DNS rebinding (by `Host`). No I/O."""
 
 from __future__ import annotations
 
@@ -57,9 +52,9 @@ def refusal(
             "add it to listen.names or set listen.advertise on the broker"
         )
     if origin is not None and not _same_origin(origin, parsed):
-        return f"requests of web pages from {origin[:200]!r} are not served"
+        return f"cross-origin requests from {origin[:200]!r} are not allowed"
     if fetch_site is not None and fetch_site.strip().lower() not in ("same-origin", "none"):
-        return "requests of web pages from another site are not served"
+        return "cross-site requests are not allowed"
     return None
 
 

@@ -1,9 +1,6 @@
-"""aiohttp's HTTP protocol with the bounds and manners of the client port.
+"""aiohttp's HTTP protocol with the client port's request timeout and `max_connections` limit.
 
-- a connection that sends no whole request in time is closed (slow headers, silent strangers);
-- frames on a connection that was not upgraded are answered with an error frame that says what to do;
-- what is not HTTP is answered in JSON, like every other error;
-- no more than `max_connections` at once, in whichever protocol.
+Native frames sent before the upgrade get an error frame. Other input that is not HTTP gets a JSON error.
 """
 
 from __future__ import annotations
@@ -113,7 +110,7 @@ class GatewayProtocol(RequestHandler):
         self._counted = True
         if self._counts.open > self._counts.limit:
             self._counts.refused += 1
-            self._refuse(BrokerBusy(f"the broker has {self._counts.limit} connections and takes no more"), 503)
+            self._refuse(BrokerBusy(f"the broker has reached its limit of {self._counts.limit} connections"), 503)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         if self._counted:
@@ -227,7 +224,7 @@ class GatewayProtocol(RequestHandler):
         self._unparsed += len(data)
         if self._unparsed > MAX_REQUEST_BYTES:
             self._counts.bad_requests += 1
-            self._refuse(InvalidRequest(f"a request has at most {MAX_REQUEST_BYTES} bytes here"), 431)
+            self._refuse(InvalidRequest(f"an HTTP request can have at most {MAX_REQUEST_BYTES} bytes"), 431)
         else:
             super().data_received(data)
 

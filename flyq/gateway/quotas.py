@@ -1,4 +1,4 @@
-"""Quotas of HTTP clients: who has used up his is answered 429, with the seconds to wait in `Retry-After`."""
+"""Apply quotas to HTTP clients, responding with 429 and `Retry-After` when one is exceeded."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def metered(
     payer = meter.payer(peer_of(request))
     if (wait := payer.wait(clock())) > 0:
         seconds = math.ceil(wait)
-        answer = error_response(BrokerBusy(f"more was asked than the quota allows; ask again in {seconds} s"), 429)
+        answer = error_response(BrokerBusy(f"quota exceeded; retry in {seconds} s"), 429)
         answer.headers["Retry-After"] = str(seconds)
         return answer
     payer.received(len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock())

@@ -1,4 +1,4 @@
-"""JSON answers, and FlyQ's errors as HTTP statuses."""
+"""JSON responses and the mapping of errors to HTTP statuses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answers over HTTP that clients do not take: they count with those of the frame protocol, and are cut like them."""
+"""Count unsent HTTP responses against the native protocol's memory budget, and close stalled clients."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class UnreadResponse:
         self._registry.unsent += unsent - self._counted
         self._counted = unsent
         if now - self._since > 6 * STALL_TIMEOUT_MS / 1000:
-            _log.warning("connection of %s closed: it does not read what it is sent", self.peer.remote)
+            _log.warning("connection from %s closed: the client is not reading responses", self.peer.remote)
             self.abort()
 
     def abort(self) -> None:
@@ -61,5 +61,5 @@ def affordable(registry: ConnectionRegistry, response: web.StreamResponse) -> we
     """The same response. Raises `BrokerBusy` when it is large, and too much waits already for those who do not read."""
     body = response.body if isinstance(response, web.Response) else None
     if isinstance(body, bytes) and len(body) > _SMALL >= registry.answer_allowance():
-        raise BrokerBusy("too many answers wait for clients that do not read; retry with backoff")
+        raise BrokerBusy("too many responses are buffered for slow clients; retry with backoff")
     return response

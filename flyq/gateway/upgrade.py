@@ -1,8 +1,7 @@
-"""`GET /v1/binary` with `Upgrade: flyq/1`: from here on the connection speaks frames (DESIGN 6).
+"""`GET /v1/binary` with `Upgrade: flyq/1`: switch a connection to the native protocol.
 
-The 101 is written by hand and the transport handed to a `ServerConnection`. aiohttp knows nothing of that: its handler
-waits here until the connection is over, then the end is told to aiohttp's own protocol object, which no longer hears
-of it. Bytes that came right behind the request, before the 101, are served as frames.
+This module writes the 101 response and hands the transport, with any bytes that followed the request, to a
+`ServerConnection`. aiohttp is unaware of this, so its handler waits for the connection to close and then notifies it.
 """
 
 from __future__ import annotations

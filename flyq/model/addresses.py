@@ -1,4 +1,4 @@
-"""Network addresses as users write them."""
+"""Parse host:port addresses."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def parse_address(text: str) -> tuple[str, int | None]:
     elif host.count(":") == 1:
         host, port = host.split(":")
     elif ":" in host:
-        raise UsageError(f"{invalid}; an IPv6 address stands in brackets: [::1]:7171")
+        raise UsageError(f"{invalid}; put an IPv6 address in brackets: [::1]:7171")
     if not _HOST.fullmatch(host) or not host.isprintable() or "/" in port:
         raise UsageError(f"{invalid}; write host:port, without quotes or a path")
     if port and not (re.fullmatch(r"[0-9]{1,9}", port) and 0 < int(port) < 65536):

@@ -1,8 +1,8 @@
-"""Strict CBOR: the only way in which FlyQ reads CBOR that it did not just write.
+"""Strict decoding of untrusted CBOR.
 
-cbor2's defaults accept tags that compile regular expressions and build cycles, indefinite lengths and trailing
-bytes. Here depth is bounded, and every tag, indefinite length, repeated or non-string map key and trailing byte
-is refused. Decoding cost grows with the input's length only (callers bound that), never with announced lengths.
+By default, cbor2 accepts tags that compile regular expressions or build cycles. This module limits depth and rejects
+tags, indefinite lengths, duplicate or non-string map keys, and trailing bytes. Cost depends only on the input's length,
+which callers limit, and never on declared lengths.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
-"""The one error table: each class holds its stable number, whether a retry may help, and one sentence.
+"""Error classes, each with a stable code, a retriable flag and a default message (its docstring).
 
-Class names may change between versions; numbers never do (`tests/formats/error_codes.json` holds them).
-Three families group what a caller usually treats alike: `ProtocolError` (the peer sent something wrong),
-`DeserializeError` (bytes that are not what they claim to be) and `EngineError` (the log cannot do it).
+Codes never change; `tests/formats/error_codes.json` records them.
 """
 
 from __future__ import annotations
@@ -16,15 +14,18 @@ _BY_CODE: dict[int, type[FlyqError]] = {}
 
 
 class FlyqError(Exception):
-    """Base of every error that FlyQ raises on purpose.
+    """Base class of all FlyQ errors.
 
-    `code` is the stable number, `retriable` says that the same request may succeed later, `sentence` is what
-    the error means. `details` holds small facts (CBOR-encodable) that travel with the error on the wire.
+    Attributes:
+        code: The stable error code.
+        retriable: Whether the same request may succeed later.
+        message: The cause; defaults to the class's `sentence`.
+        details: Small CBOR-encodable values that are sent with the error.
     """
 
     code: ClassVar[int] = 1
     retriable: ClassVar[bool] = False
-    sentence: ClassVar[str] = "The broker met an error that it has no better name for; its log says more."
+    sentence: ClassVar[str] = "The broker encountered an unexpected error; see its log."
 
     def __init__(self, message: str = "", details: dict[str, Any] | None = None) -> None:
         super().__init__(message or self.sentence)
@@ -48,7 +49,7 @@ def error_from_code(code: int, message: str, details: dict[str, Any] | None = No
     """The exception for a code that came over the wire; an unknown code gives a plain `FlyqError`."""
     cls = _BY_CODE.get(code)
     if cls is None:
-        return FlyqError(message or f"error {code}, which this version does not know", details)
+        return FlyqError(message or f"unknown error code {code}", details)
     return cls(message, details)
 
 
@@ -61,62 +62,62 @@ def error_table() -> dict[int, type[FlyqError]]:
 
 
 class ProtocolError(FlyqError):
-    """The peer broke the protocol."""
+    """Base class of protocol, authentication and request errors."""
 
 
 class DeserializeError(FlyqError):
-    """Bytes are not what they claim to be."""
+    """Base class of errors for invalid or corrupt records and encodings."""
 
 
 class EngineError(FlyqError):
-    """The log cannot do what was asked."""
+    """Base class of storage errors."""
 
 
 class MetadataError(FlyqError):
-    """The cluster's metadata does not allow what was asked."""
+    """Base class of errors caused by the state of a topic, group, user or the cluster."""
 
 
 class ClientError(FlyqError):
-    """The client could not finish what it was asked."""
+    """Base class of errors that originate in the client."""
 
 
 # -- protocol: 10-29 --------------------------------------------------------------------------------------
 
 
 class MalformedFrame(ProtocolError, code=10):
-    """The bytes on the connection are not a frame: wrong magic, checksum or lengths; the connection is closed."""
+    """A frame has an invalid magic number, checksum or length; the connection is closed."""
 
 
 class FrameTooLarge(ProtocolError, code=11):
-    """A frame announces more bytes than the limit; send smaller requests."""
+    """A frame exceeds the size limit; send smaller requests."""
 
 
 class UnsupportedVersion(ProtocolError, code=12):
-    """The peer does not speak this version of the API; ask api_versions for the range it does speak."""
+    """The peer does not support this API version; api_versions returns the supported range."""
 
 
 class UnknownApi(ProtocolError, code=13):
-    """The peer does not know this API; it may be an older version of FlyQ."""
+    """The peer does not support this API; it may run an older version of FlyQ."""
 
 
 class InvalidRequest(ProtocolError, code=14):
-    """The request's fields do not fit the API; the message names the field."""
+    """The request has an invalid field; the message names it."""
 
 
 class NotAuthorized(ProtocolError, code=15):
-    """The principal of this connection may not do this."""
+    """The principal is not authorized for this operation."""
 
 
 class RequestTimedOut(ProtocolError, code=16, retriable=True):
-    """The broker could not finish in the time that the request allowed; a write may still have happened."""
+    """The request timed out; a write may still have taken effect."""
 
 
 class BrokerBusy(ProtocolError, code=17, retriable=True):
-    """The broker's request memory is used up; retry with backoff."""
+    """The broker's request memory is exhausted; retry with backoff."""
 
 
 class BrokerShuttingDown(ProtocolError, code=18, retriable=True):
-    """The broker is stopping; retry, or go to another one."""
+    """The broker is shutting down; retry, or use another broker."""
 
 
 class NotUpgraded(ProtocolError, code=19):
@@ -124,26 +125,26 @@ class NotUpgraded(ProtocolError, code=19):
 
 
 class AuthenticationFailed(ProtocolError, code=20):
-    """The name or the secret is wrong, or the credential is not valid any more; the answer never says which."""
+    """The credentials are wrong or no longer valid; the response does not reveal which."""
 
 
 class QuotaExceeded(ProtocolError, code=21):
-    """The user, or the address, has as much of something as it may have; the message says of what."""
+    """The user or address has exceeded a quota; the message names it."""
 
 
 # -- records: 30-49 ---------------------------------------------------------------------------------------
 
 
 class CorruptBatch(DeserializeError, code=30):
-    """A record batch is damaged: its checksum, lengths or body do not agree; details name the offsets."""
+    """A record batch has an invalid checksum, length or body; details give the offsets."""
 
 
 class UnsupportedCodec(DeserializeError, code=31):
-    """A record batch uses a compression codec that this version does not know."""
+    """A record batch uses an unsupported compression codec."""
 
 
 class RecordTooLarge(DeserializeError, code=32):
-    """A record or batch is larger than max.message.bytes of its topic; send less or raise the limit."""
+    """A record or batch exceeds the topic's max.message.bytes; reduce its size or raise the limit."""
 
 
 class InvalidRecord(DeserializeError, code=33):
@@ -151,50 +152,50 @@ class InvalidRecord(DeserializeError, code=33):
 
 
 class InvalidBatch(DeserializeError, code=34):
-    """A record batch's header fields contradict each other or the rules for producing."""
+    """A record batch's header is inconsistent, or not valid in a produce request."""
 
 
 class MalformedCbor(DeserializeError, code=35):
-    """A CBOR item is not in the strict form: tags, indefinite lengths, depth, trailing or missing bytes."""
+    """A CBOR item has tags, indefinite lengths, excessive nesting, or trailing or missing bytes."""
 
 
 class RejectedByValidator(DeserializeError, code=36):
-    """A request validator of the topic refused the batch; the message names the rule and the record."""
+    """A topic validator rejected the batch; the message names the rule and the record."""
 
 
 class KeyRequired(DeserializeError, code=37):
-    """A record for a compacted topic has no key, so nothing could ever supersede it; give it one."""
+    """Records in a compacted topic must have a key."""
 
 
 # -- engine: 50-79 ----------------------------------------------------------------------------------------
 
 
 class OffsetOutOfRange(EngineError, code=50):
-    """The offset is below the log's start or beyond its end; seek to a valid one (details: start, end)."""
+    """The offset is outside the log's range; seek to a valid offset (details: start, end)."""
 
 
 class StorageFull(EngineError, code=51, retriable=True):
-    """The disk under the data folder is full; nothing of the request was written."""
+    """The data directory's disk is full; nothing was written."""
 
 
 class StorageFailed(EngineError, code=52):
-    """The disk reported an error; the broker stops because what it has written can no longer be trusted."""
+    """The disk reported an error; the broker stops because its writes may not be durable."""
 
 
 class CorruptLog(EngineError, code=53):
-    """A log is damaged before its recovery point; its files were set aside and nothing was cut silently."""
+    """A log is corrupt before its recovery point; its files were quarantined, not truncated."""
 
 
 class DataFolderLocked(EngineError, code=54):
-    """Another broker has this data folder open."""
+    """The data directory is locked by another broker."""
 
 
 class ForeignFolder(EngineError, code=55):
-    """A folder belongs to another cluster or topic, or cannot be identified; it is never adopted."""
+    """A directory belongs to another cluster or topic, or cannot be identified, and will not be used."""
 
 
 class PartitionOverloaded(EngineError, code=56, retriable=True):
-    """Too many bytes wait for the disk on this partition; retry with backoff."""
+    """The partition has too much unflushed data; retry with backoff."""
 
 
 class LogClosed(EngineError, code=57, retriable=True):
@@ -202,54 +203,54 @@ class LogClosed(EngineError, code=57, retriable=True):
 
 
 class PartitionOffline(EngineError, code=58, retriable=True):
-    """The partition has no usable log on this broker; the health page says why."""
+    """The partition has no usable log on this broker; see /healthz for the cause."""
 
 
 class CorruptState(EngineError, code=59):
-    """A file of the broker's own state is damaged; the message names the file and what to do."""
+    """A broker state file is corrupt; the message names the file and the fix."""
 
 
 class ReadOnlyFolder(EngineError, code=60):
-    """The data folder cannot be written."""
+    """The data directory is not writable."""
 
 
 class LogTruncated(EngineError, code=61):
-    """Records that the reader has read are not in the log any more (after an unclean recovery); seek to go on."""
+    """An unclean recovery truncated records that the consumer had already read; seek to continue."""
 
 
 class UnsupportedLibrary(EngineError, code=62):
-    """A library that FlyQ extends is not the one that it was built and tested with; install the pinned version."""
+    """A library that FlyQ extends has an unsupported version; install the pinned version."""
 
 
 # -- metadata: 80-119 -------------------------------------------------------------------------------------
 
 
 class UnknownTopic(MetadataError, code=80):
-    """There is no topic of this name; create it first."""
+    """The topic does not exist; create it first."""
 
 
 class UnknownTopicId(MetadataError, code=81, retriable=True):
-    """There is no topic of this id: it was deleted, or made again under the same name; refresh metadata."""
+    """The topic id is unknown because the topic was deleted or recreated; refresh metadata."""
 
 
 class UnknownPartition(MetadataError, code=82):
-    """The topic has no partition of this number."""
+    """The partition does not exist."""
 
 
 class TopicExists(MetadataError, code=83):
-    """A topic of this name exists already."""
+    """The topic already exists."""
 
 
 class InvalidName(MetadataError, code=84):
-    """The name breaks the rules for names; the message says which."""
+    """The name is invalid; the message gives the reason."""
 
 
 class InvalidConfig(MetadataError, code=85):
-    """A configuration key is unknown or its value cannot be used; the message names the nearest key."""
+    """A configuration key is unknown or its value is invalid."""
 
 
 class InvalidPartitions(MetadataError, code=86):
-    """The number of partitions cannot be used; it must be at least 1, and can only grow."""
+    """The partition count is invalid; it must be at least 1 and can only increase."""
 
 
 class InvalidReplicationFactor(MetadataError, code=87):
@@ -257,15 +258,15 @@ class InvalidReplicationFactor(MetadataError, code=87):
 
 
 class NotLeader(MetadataError, code=88, retriable=True):
-    """This broker does not lead the partition; details may name the leader."""
+    """This broker is not the partition's leader; details may name the leader."""
 
 
 class FencedLeaderEpoch(MetadataError, code=89, retriable=True):
-    """The request knows an older leader epoch than the broker; refresh metadata."""
+    """The request's leader epoch is older than the broker's; refresh metadata."""
 
 
 class NotReady(MetadataError, code=90, retriable=True):
-    """The broker's metadata is behind the request's; retry shortly."""
+    """The broker's metadata is older than the request's; retry shortly."""
 
 
 class NotEnoughReplicas(MetadataError, code=91, retriable=True):
@@ -273,73 +274,73 @@ class NotEnoughReplicas(MetadataError, code=91, retriable=True):
 
 
 class NotEnoughBrokers(MetadataError, code=92, retriable=True):
-    """Too few live brokers for what was asked."""
+    """There are too few live brokers for this operation."""
 
 
 class LeaseExpired(MetadataError, code=93, retriable=True):
-    """The leader cannot show that it still leads; retry with backoff."""
+    """The leader's lease has expired; retry with backoff."""
 
 
 class NotAvailable(MetadataError, code=94, retriable=True):
-    """The answer is not known yet on a new leader; retry shortly."""
+    """The result is not available yet, for example after a leader change; retry shortly."""
 
 
 class OutcomeUnknown(MetadataError, code=95):
-    """It is not known whether the command took effect; read the state again before you repeat it."""
+    """The command may or may not have taken effect; check the current state before retrying."""
 
 
 class MetadataConflict(MetadataError, code=96, retriable=True):
-    """The state changed between reading and writing; read it again and repeat."""
+    """The metadata was changed concurrently; read it again and retry."""
 
 
 class InternalTopic(MetadataError, code=97):
-    """The topic is FlyQ's own and cannot be changed or written by clients."""
+    """Clients cannot change or write to an internal topic."""
 
 
 class UnknownBroker(MetadataError, code=98):
-    """The cluster has no broker of this number."""
+    """The cluster has no broker with this id."""
 
 
 class UnknownIndex(MetadataError, code=99):
-    """The topic has no secondary index of this field; its configuration `index.secondary` says which there are."""
+    """The topic has no secondary index on this field; see its `index.secondary` configuration."""
 
 
 # -- producers: 100-109 -----------------------------------------------------------------------------------
 
 
 class FencedProducer(EngineError, code=100):
-    """The partition has seen a newer epoch of this producer id; this producer may not write any more."""
+    """The producer was fenced by a newer epoch of its producer id and can no longer write."""
 
 
 class DuplicateSequence(EngineError, code=101):
-    """The records are in the log already, so long ago that their offset is not remembered; nothing was written."""
+    """The records are already in the log, but their offset is no longer cached; nothing was written."""
 
 
 class OutOfOrderSequence(EngineError, code=102):
-    """The batch does not follow the producer's last one in this partition; nothing was written."""
+    """The batch's sequence number is out of order; nothing was written."""
 
 
 class UnknownProducer(EngineError, code=103):
-    """The partition knows nothing of this producer (its state expired or was lost); nothing was written."""
+    """The partition has no state for this producer (it expired or was lost); nothing was written."""
 
 
 class TooManyProducers(EngineError, code=104, retriable=True):
-    """The partition remembers as many producers as it may; nothing was written; retry when idle ones have expired."""
+    """The partition has reached its producer limit; nothing was written; retry after idle producers expire."""
 
 
 # -- groups: 110-119 --------------------------------------------------------------------------------------
 
 
 class NotCoordinator(MetadataError, code=110, retriable=True):
-    """This broker does not coordinate the group; ask for its coordinator."""
+    """This broker is not the group's coordinator; look up the coordinator again."""
 
 
 class UnknownMember(MetadataError, code=111):
-    """The group has no member of this id: it left, was removed, or never joined; join under a new one."""
+    """The member left the group, was removed, or never joined; join with a new member id."""
 
 
 class FencedMember(MetadataError, code=112):
-    """The member is being removed from its group; drop everything and join under a new id."""
+    """The member is being removed from its group; release its partitions and join with a new member id."""
 
 
 class StaleMemberEpoch(MetadataError, code=113):
@@ -351,34 +352,34 @@ class NotOwner(MetadataError, code=114):
 
 
 class OffsetConflict(MetadataError, code=115):
-    """The committed offset is not the one that was to be replaced; read it again (details: index)."""
+    """The committed offset differs from the expected one; fetch it again (details: index)."""
 
 
 class GroupHasMembers(MetadataError, code=116):
-    """That is done only to a group without members; stop them first."""
+    """The operation requires an empty group; stop its members first."""
 
 
 class UnreleasedInstance(MetadataError, code=117, retriable=True):
-    """Another member has this instance id; it must leave, or be removed, before."""
+    """The instance id is in use by another member, which must leave or be removed first."""
 
 
 class GroupFull(MetadataError, code=118):
-    """The group has as many members as it may, or all groups together as much state; nothing was changed."""
+    """The group's member limit or the limit on group state was reached; nothing was changed."""
 
 
 class UnknownGroup(MetadataError, code=119):
-    """There is no group of this id: it never was, was deleted, or had no members and offsets any more."""
+    """The group does not exist; a group without members or offsets is removed."""
 
 
 # -- client: 120-149 --------------------------------------------------------------------------------------
 
 
 class BrokerUnreachable(ClientError, code=120, retriable=True):
-    """No broker answered at the given addresses; the message lists what was tried and what came back."""
+    """No broker could be reached; the message lists each address and its error."""
 
 
 class ConnectionLost(ClientError, code=121, retriable=True):
-    """The connection to the broker broke while a request was under way."""
+    """The connection to the broker was lost while a request was in flight."""
 
 
 class DeliveryTimeout(ClientError, code=122):
@@ -386,7 +387,7 @@ class DeliveryTimeout(ClientError, code=122):
 
 
 class BufferFull(ClientError, code=123, retriable=True):
-    """The producer's buffer has no room and the call may not wait."""
+    """The producer's buffer is full and the call is non-blocking."""
 
 
 class ClientClosed(ClientError, code=124):
@@ -394,39 +395,39 @@ class ClientClosed(ClientError, code=124):
 
 
 class UsageError(ClientError, code=125):
-    """The call's arguments do not make sense; the message says which."""
+    """An argument is invalid; the message names it."""
 
 
 class ConfigError(ClientError, code=126):
-    """The configuration has an unknown key or a value that cannot be used."""
+    """The configuration has an unknown key or an invalid value."""
 
 
 class DeliveryUnknown(ClientError, code=127):
-    """Records were sent without an answer and may be in the log; sending them again may duplicate them."""
+    """Records were sent but not acknowledged and may be in the log; resending them may create duplicates."""
 
 
 class ClientForked(ClientError, code=128):
-    """The process forked after the client had connected: its connections are the parent's; make one in the child."""
+    """The process forked after the client connected; create a new client in the child."""
 
 
 class CommitFailed(ClientError, code=129):
-    """Offsets were not committed, because their partitions are not this consumer's any more; it held them too long."""
+    """Offsets were not committed because their partitions are no longer assigned to this consumer."""
 
 
 class HandlerFailed(ClientError, code=130):
-    """The handler of `consumer.run` failed for a record as often as its `retry` allows; the record is not committed."""
+    """The handler of `consumer.run` failed and its retries are exhausted; the record is not committed."""
 
 
 # -- users and tokens: from 150 -------------------------------------------------------------------------
 
 
 class UserExists(MetadataError, code=150):
-    """A user of this name exists already."""
+    """The user already exists."""
 
 
 class UnknownUser(MetadataError, code=151):
-    """There is no user of this name."""
+    """The user does not exist."""
 
 
 class UnknownToken(MetadataError, code=152):
-    """There is no token of this id: it was deleted, or expired long ago."""
+    """The token does not exist; it was deleted or has expired."""

@@ -1,4 +1,4 @@
-"""Names for the things that messages, logs and metadata point at."""
+"""Identifiers of partitions and brokers."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ class TopicPartition(NamedTuple):
 
 
 class PartitionId(NamedTuple):
-    """A partition as brokers name it: TP of REPLICATION 0. `topic_id` is never reused, so a topic that was
-    deleted and made again is another topic."""
+    """A partition by topic id. Ids are never reused, so a recreated topic has a new one."""
 
     topic_id: int
     partition: int

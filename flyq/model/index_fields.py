@@ -1,7 +1,4 @@
-"""What of a record can be indexed beside its offset and time: `key`, `header:NAME`, `json:a.b.c`, `cbor:a.b`.
-
-This is the text of `index.secondary`; what a field finds in a record is `flyq.secondary.fields`' part.
-"""
+"""Parse the fields of `index.secondary`: `key`, `header:NAME`, `json:a.b.c` and `cbor:a.b`."""
 
 from __future__ import annotations
 
@@ -45,9 +42,7 @@ def parse_index_field(text: str) -> IndexField:
         path = tuple(rest.split("."))
         if all(path) and len(path) <= MAX_PATH_DEPTH:
             return IndexField(kind, path)
-        raise ConfigError(
-            f"{text!r}: a path is one to {MAX_PATH_DEPTH} names with dots between them, like json:user.id"
-        )
+        raise ConfigError(f"{text!r}: a path must have 1 to {MAX_PATH_DEPTH} dot-separated names, such as json:user.id")
     raise ConfigError(f"{text!r} is not a field; fields are key, header:NAME, json:PATH and cbor:PATH")
 
 

@@ -1,4 +1,4 @@
-"""Every limit in one place, each with its reason. All sizes are bytes, all times milliseconds."""
+"""Limits and their reasons. Sizes are in bytes and times in milliseconds."""
 
 KIB = 1024
 MIB = 1024 * KIB

@@ -1,5 +1,4 @@
-"""Names as they may be and as they are shown: those of topics become folder names, metric labels and URL parts, so they
-are plain; ids of groups are bytes of any kind."""
+"""Validate and display names. Topic names appear in paths, metric labels and URLs; group ids can be any bytes."""
 
 from __future__ import annotations
 
@@ -17,13 +16,13 @@ def check_topic_name(name: str) -> str:
     if not name:
         raise InvalidName("a topic name cannot be empty")
     if len(name) > MAX_TOPIC_NAME:
-        raise InvalidName(f"a topic name has at most {MAX_TOPIC_NAME} characters, this one has {len(name)}")
+        raise InvalidName(f"a topic name can have at most {MAX_TOPIC_NAME} characters, not {len(name)}")
     if name in (".", ".."):
         raise InvalidName(f"a topic cannot be called {name!r}")
     if not _TOPIC.match(name):
         bad = sorted({c for c in name if not _TOPIC.match(c)})
         shown = ", ".join(repr(c) for c in bad[:5])
-        raise InvalidName(f"topic name {name[:80]!r} holds {shown}; allowed are A-Z a-z 0-9 . _ -")
+        raise InvalidName(f"topic name {name[:80]!r} contains {shown}; use only A-Z a-z 0-9 . _ -")
     return name
 
 
@@ -35,7 +34,7 @@ def is_internal(name: str) -> bool:
 def check_changeable(name: str) -> None:
     """Raise `InternalTopic` for a topic of FlyQ's own."""
     if is_internal(name):
-        raise InternalTopic(f"topic {name} is FlyQ's own and cannot be changed")
+        raise InternalTopic(f"topic {name} is internal and cannot be changed")
 
 
 def group_text(group: bytes) -> str:

@@ -1,4 +1,4 @@
-"""Why something needs attention, as codes that stay: health, doctor and `docs/runbook.md` speak of these."""
+"""Stable reason codes used by health checks, `flyq doctor` and `docs/runbook.md`."""
 
 from __future__ import annotations
 

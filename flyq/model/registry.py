@@ -1,7 +1,6 @@
-"""One registry per kind of strategy (index, retention, partitioner, validator ...), open to plug-ins.
+"""Registries of named strategies (index, retention, partitioner, validator).
 
-A plug-in is a Python entry point in the group `flyq.<kind>`; its name is what the topic's configuration stores.
-Built-in names cannot be replaced.
+A plugin is an entry point in the group `flyq.<kind>`. Built-in names cannot be replaced.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class Registry(Generic[T]):
     def register(self, name: str, strategy: T) -> T:
         """Add a built-in strategy; a name can be taken once."""
         if name in self._known:
-            raise ValueError(f"{self.kind} {name!r} is registered already")
+            raise ValueError(f"{self.kind} {name!r} is already registered")
         self._known[name] = strategy
         return strategy
 

@@ -1,7 +1,6 @@
-"""Users, tokens, rules and quotas as plain values, and the one view of them that guards every door.
+"""Users, tokens, sessions, ACLs and quotas, and the view of them that metadata provides to `flyq.security`.
 
-Metadata provides the view, `flyq.security` judges with it. All text is ASCII: it is part of the replicated state. A
-principal is `User:NAME`, or `anonymous`: whoever has shown no name.
+All text is ASCII because it is replicated state. A principal is `User:NAME`, or `anonymous` if not authenticated.
 """
 
 from __future__ import annotations
@@ -122,13 +121,13 @@ class Quota(msgspec.Struct, frozen=True):
 
 QUOTA_LIMITS: Mapping[str, str] = MappingProxyType(
     {
-        "bytes_in_per_second": "bytes of requests",
-        "bytes_out_per_second": "bytes of answers",
+        "bytes_in_per_second": "request bytes",
+        "bytes_out_per_second": "response bytes",
         "requests_per_second": "requests of any kind",
-        "connections": "open at a time, on each broker",
-        "partitions": "new ones in an hour",
-        "producer_ids": "new ones in an hour",
-        "groups": "consumer groups that it is a member of, at a time",
+        "connections": "concurrent connections per broker",
+        "partitions": "created per hour",
+        "producer_ids": "created per hour",
+        "groups": "consumer groups joined at a time",
     }
 )
 """What a quota can bound, and what is counted."""
@@ -182,7 +181,9 @@ NO_SECURITY = SecurityView()
 def check_user_name(name: str) -> str:
     """Return `name`, or raise `InvalidName`."""
     if len(name) > MAX_USER_NAME or not _USER.match(name):
-        raise InvalidName(f"a user name has 1 to {MAX_USER_NAME} of A-Z a-z 0-9 . _ @ + -, not {name[:80]!r}")
+        raise InvalidName(
+            f"a user name must have 1 to {MAX_USER_NAME} characters from A-Z a-z 0-9 . _ @ + -, not {name[:80]!r}"
+        )
     return name
 
 
@@ -195,7 +196,7 @@ def check_principal(principal: str, *, every: bool = False) -> str:
     """Return `principal`, or raise `InvalidName`. `every`: `User:*` will do too."""
     if principal != ANONYMOUS and not (every and principal == EVERY_USER):
         if not principal.startswith(USER_PREFIX):
-            raise InvalidName(f"a principal is {USER_PREFIX}NAME or {ANONYMOUS}, not {principal[:80]!r}")
+            raise InvalidName(f"a principal must be {USER_PREFIX}NAME or {ANONYMOUS}, not {principal[:80]!r}")
         check_user_name(principal.removeprefix(USER_PREFIX))
     return principal
 
@@ -208,9 +209,9 @@ def check_pattern(kind: ResourceKind, pattern: str, prefix: bool) -> None:
     if form is None:
         names = f"{CLUSTER} or *" if kind == ResourceKind.CLUSTER else "*"
         if prefix or kind != ResourceKind.CLUSTER or pattern != CLUSTER:
-            raise InvalidName(f"a rule about {kind} has the pattern {names}, not {pattern[:80]!r}")
+            raise InvalidName(f"the pattern of an ACL on {kind} must be {names}, not {pattern[:80]!r}")
     elif not form.match(pattern) or len(pattern) > MAX_ACL_PATTERN:
-        raise InvalidName(f"{pattern[:80]!r} cannot be the name of a {kind}, or the beginning of one")
+        raise InvalidName(f"{pattern[:80]!r} is not a valid {kind} name or prefix")
 
 
 def resource_name(data: bytes) -> str:

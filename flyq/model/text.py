@@ -64,4 +64,4 @@ def decode_text(data: bytes, source: str) -> str:
         return data.decode()
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise UsageError(f"line {line} of {source} is not text in UTF-8; save it as UTF-8") from None
+        raise UsageError(f"line {line} of {source} is not valid UTF-8; save it as UTF-8") from None

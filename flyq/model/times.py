@@ -1,4 +1,4 @@
-"""Points in time as people type them."""
+"""Parse timestamps in user input."""
 
 from __future__ import annotations
 

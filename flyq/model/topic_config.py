@@ -1,10 +1,8 @@
-"""A topic's configuration: one table of keys, their parsers, defaults and meanings.
+"""Topic configuration keys, with their parsers, defaults and descriptions.
 
-Values travel and are stored as strings in canonical form (`604800000`, not `7d`), so that brokers of different
-versions agree; `TopicConfig` is the parsed view that the engine uses.
-
-These parsers run in the replicated state machine, also on commands logged by older versions, so what they accept and
-return must not change. User input goes through `config_input` first.
+Values are sent and stored as canonical strings (`604800000`, not `7d`), so that all broker versions agree. The parsers
+run in the replicated state machine, also on commands logged by older versions, so what they accept and return must not
+change. User input goes through `config_input` first.
 """
 
 from __future__ import annotations
@@ -146,7 +144,7 @@ def _choice(*allowed: str) -> Callable[[str], str]:
 def _name(text: str) -> str:
     """The name of a registered strategy; whether it exists is judged by the broker, which has the registries."""
     if not text or len(text) > 100 or not all(c.isalnum() or c in "-_." for c in text):
-        raise ConfigError(f"{text[:100]!r} is not a strategy's name")
+        raise ConfigError(f"{text[:100]!r} is not a valid strategy name")
     return text
 
 
@@ -158,7 +156,7 @@ def _rules(text: str) -> str:
     rules = [part.strip() for part in text.split(",") if part.strip()]
     for rule in rules:
         if len(rule) > 200 or not _RULE.match(rule):
-            raise ConfigError(f"{rule[:100]!r} is no validator; write NAME or NAME:ARGUMENT")
+            raise ConfigError(f"{rule[:100]!r} is not a validator; write NAME or NAME:ARGUMENT")
     return ",".join(rules)
 
 
@@ -173,7 +171,7 @@ def _by_partition(text: str) -> str:
     for part in filter(None, map(str.strip, text.split(","))):
         number, equals, name = part.partition("=")
         if not equals or not number.strip().isdecimal() or not number.isascii() or len(number) > 20:
-            raise ConfigError(f"is written like 0=per-batch,3=sparse-time, not {text[:100]!r}")
+            raise ConfigError(f"must have the form 0=per-batch,3=sparse-time, not {text[:100]!r}")
         partition = _int(0, MAX_PARTITIONS_PER_TOPIC - 1)(number)
         if partition in found:
             raise ConfigError(f"names partition {partition} twice")
@@ -182,46 +180,48 @@ def _by_partition(text: str) -> str:
 
 
 TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
-    "segment.bytes": ConfigKey(_size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES), "a segment is closed at this size"),
-    "segment.ms": ConfigKey(_duration(1), "a segment is closed when its first record is this old"),
+    "segment.bytes": ConfigKey(_size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES), "size at which a segment is rolled"),
+    "segment.ms": ConfigKey(_duration(1), "age of its first record at which a segment is rolled"),
     "retention.bytes": ConfigKey(_limit(parse_stored_size), "oldest segments are deleted beyond this size; -1 = never"),
     "retention.ms": ConfigKey(_limit(parse_stored_duration_ms), "segments older than this are deleted; -1 = never"),
-    "retention.strategy": ConfigKey(_name, "which segments retention deletes"),
+    "retention.strategy": ConfigKey(_name, "strategy that selects segments for deletion"),
     "cleanup.policy": ConfigKey(
-        _cleanup_policy, "delete = retention; compact = the latest record of each key stays; or compact,delete"
+        _cleanup_policy, "delete (apply retention), compact (keep each key's latest record) or compact,delete"
     ),
-    "compaction.strategy": ConfigKey(_name, "when a compacted log is compacted"),
-    "min.cleanable.dirty.ratio": ConfigKey(_ratio, "compacted once that part of the log is new since the last time"),
-    "min.compaction.lag.ms": ConfigKey(_duration(0), "records stay untouched by compaction that long"),
+    "compaction.strategy": ConfigKey(_name, "strategy that decides when to compact"),
+    "min.cleanable.dirty.ratio": ConfigKey(_ratio, "uncompacted fraction of the log that triggers compaction"),
+    "min.compaction.lag.ms": ConfigKey(_duration(0), "minimum age of a record before it is compacted"),
     "max.compaction.lag.ms": ConfigKey(
-        _limit(parse_stored_duration_ms), "compacted when a record has waited that long, whatever the ratio; -1 = never"
+        _limit(parse_stored_duration_ms), "record age that triggers compaction regardless of the ratio; -1 = never"
     ),
-    "delete.retention.ms": ConfigKey(_duration(0), "compaction keeps a tombstone that long after its first pass"),
-    "file.delete.delay.ms": ConfigKey(_duration(0), "deleted segment files stay on disk this long"),
-    "index.strategy": ConfigKey(_name, "which positions of a segment are indexed"),
+    "delete.retention.ms": ConfigKey(_duration(0), "how long a tombstone is retained after its first compaction"),
+    "file.delete.delay.ms": ConfigKey(_duration(0), "delay before deleted segment files are removed from disk"),
+    "index.strategy": ConfigKey(_name, "strategy that selects offset index entries"),
     "index.strategy.partitions": ConfigKey(
-        _by_partition, "partitions with a strategy of their own, like 0=per-batch,3=sparse-time"
+        _by_partition, "per-partition index strategies, such as 0=per-batch,3=sparse-time"
     ),
-    "index.interval.bytes": ConfigKey(_size(64, GIB), "distance of index entries for sparse-bytes"),
-    "index.interval.records": ConfigKey(_int(1, 10**9), "distance of index entries for sparse-records"),
-    "index.interval.ms": ConfigKey(_duration(1), "distance of index entries for sparse-time"),
+    "index.interval.bytes": ConfigKey(_size(64, GIB), "bytes between index entries for sparse-bytes"),
+    "index.interval.records": ConfigKey(_int(1, 10**9), "records between index entries for sparse-records"),
+    "index.interval.ms": ConfigKey(_duration(1), "time between index entries for sparse-time"),
     "index.secondary": ConfigKey(
-        canonical_index_fields, "records can be looked up by these: key, header:NAME, json:PATH, cbor:PATH"
+        canonical_index_fields, "fields with a secondary index: key, header:NAME, json:PATH, cbor:PATH"
     ),
-    "flush.policy": ConfigKey(_choice("group", "interval", "os"), "when written data is forced to disk"),
-    "flush.ms": ConfigKey(_duration(1), "longest time without a flush under flush.policy=interval"),
+    "flush.policy": ConfigKey(_choice("group", "interval", "os"), "when data is flushed to disk"),
+    "flush.ms": ConfigKey(_duration(1), "maximum time between flushes with flush.policy=interval"),
     "flush.messages": ConfigKey(
-        _int(1, MAX_FLUSH_MESSAGES), "most records without a flush under flush.policy=interval"
+        _int(1, MAX_FLUSH_MESSAGES), "maximum records between flushes with flush.policy=interval"
     ),
     "flush.max.unflushed.bytes": ConfigKey(
         _size(MIB, 64 * GIB),
-        "producers wait when more than this is written but not on disk (group, interval)",
+        "unflushed bytes above which producers wait (group, interval)",
     ),
-    "max.message.bytes": ConfigKey(_size(KIB, MAX_BATCH_BYTES), "largest record batch"),
-    "min.insync.replicas": ConfigKey(_int(1, 5), "acks=all needs this many replicas (at most the replication factor)"),
-    "partitioner": ConfigKey(_name, "how clients spread records over partitions"),
+    "max.message.bytes": ConfigKey(_size(KIB, MAX_BATCH_BYTES), "maximum size of a record batch"),
+    "min.insync.replicas": ConfigKey(
+        _int(1, 5), "in-sync replicas required for acks=all (capped at the replication factor)"
+    ),
+    "partitioner": ConfigKey(_name, "how producers assign records to partitions"),
     "validate.records": ConfigKey(_choice("header", "full"), "full decodes every batch before it is accepted"),
-    "validators": ConfigKey(_rules, "rules that every batch must pass, like key-required,header-required:trace-id"),
+    "validators": ConfigKey(_rules, "validators for every batch, such as key-required,header-required:trace-id"),
 }
 
 

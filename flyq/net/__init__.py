@@ -1,1 +1,1 @@
-"""asyncio transports for the protocol's connections."""
+"""Network transports for client and inter-broker connections."""

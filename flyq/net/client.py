@@ -1,4 +1,4 @@
-"""The client's end of a connection: calls out, answers in by correlation id, over the gateway's upgrade door."""
+"""The client side of a connection: HTTP upgrade, then requests matched to responses by correlation id."""
 
 from __future__ import annotations
 
@@ -105,7 +105,9 @@ class ClientConnection(FrameConnection):
             except BaseException as error:
                 connection.abort()
                 if isinstance(error, ConnectionLost) and ssl is None and not connection.hears:
-                    raise ConnectionLost(f"{error.message} without a word: does it speak TLS?") from None
+                    raise ConnectionLost(
+                        f"{error.message}; it may require TLS: set client.tls or client.authority"
+                    ) from None
                 raise
             assert isinstance(answer, ApiVersionsResponse)
             connection.hello = answer
@@ -115,15 +117,15 @@ class ClientConnection(FrameConnection):
         try:
             return await try_addresses(host, port, connect, cls.abort, timeout=timeout)
         except TimeoutError:
-            reason = f"no answer within {timeout:g} s"
+            reason = f"no response within {timeout:g} s"
         except ConnectionRefusedError:
             reason = "connection refused"
         except SSLCertVerificationError as error:
-            reason = f"its certificate is not accepted: {error.verify_message.rstrip('.')}"
+            reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
         except SSLError as error:
-            reason = f"no TLS connection comes about ({error.reason or error}); does the broker speak TLS here?"
+            reason = f"TLS handshake failed ({error.reason or error}); check that this port uses TLS"
         except OSError as error:
-            reason = error.strerror or str(error) or "closed by the other side in the middle of the TLS handshake"
+            reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
         except ConnectionLost as error:
             reason = error.message
         raise BrokerUnreachable(f"{_show(host, port)}: {reason}", {"host": host, "port": port})
@@ -154,7 +156,7 @@ class ClientConnection(FrameConnection):
             async with asyncio.timeout(timeout):
                 answer, _ = await self.start_call(api, message)
         except TimeoutError:
-            raise RequestTimedOut(f"{self.address} did not answer {api.name} within {timeout:g} s") from None
+            raise RequestTimedOut(f"{self.address} did not respond to {api.name} within {timeout:g} s") from None
         assert isinstance(answer, response)
         return answer
 
@@ -190,7 +192,7 @@ class ClientConnection(FrameConnection):
 
     async def aclose(self) -> None:
         """Close and wait for it."""
-        self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by this side")
+        self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by the client")
         self.close()
         await self.closed
 
@@ -231,14 +233,14 @@ class ClientConnection(FrameConnection):
                 message, throttle_ms = decode_answer(api.response, frame.metadata)
                 future.set_result((message, frame.payload))
             else:
-                raise MalformedFrame(f"{self.address} answers with a frame of kind {header.kind}")
+                raise MalformedFrame(f"{self.address} sent an unexpected frame of kind {header.kind}")
             if throttle_ms:
                 self.throttled_until = max(self.throttled_until, self._loop.time() + throttle_ms / 1000)
         except FlyqError as failure:  # the answer cannot be read: nobody knows what it said
             future.set_exception(type(failure)(failure.message, failure.details | {"outcome": "unknown"}))
 
     def _give_up(self, error: FlyqError) -> None:
-        self._lost = self._lost or ConnectionLost(f"the connection to {self.address} broke: {error.message}")
+        self._lost = self._lost or ConnectionLost(f"the connection to {self.address} failed: {error.message}")
         self.abort()
 
     # -- upgrade ------------------------------------------------------------------------------------------
@@ -259,13 +261,13 @@ class ClientConnection(FrameConnection):
         end = received.find(b"\r\n\r\n")
         if end < 0:
             if received.startswith(_TLS_ALERT):
-                self._refused("it speaks TLS, and this client does not")
+                self._refused("it requires TLS (set client.tls or client.authority)")
             elif len(received) > _MAX_HANDSHAKE or not b"HTTP/1.1 ".startswith(received[:9]):
-                self._refused("it does not speak HTTP")
+                self._refused("its response is not HTTP")
             return
         status = bytes(received[: received.index(b"\r\n")]).decode("latin-1")
         if status.split(" ")[1:2] == ["401"]:
-            self._refused("", AuthenticationFailed("the token is not known, or not valid any more"))
+            self._refused("", AuthenticationFailed("the token is unknown or no longer valid"))
         elif status.split(" ")[1:2] == ["503"]:
             self._refused("", NotReady(f"{self.address} is starting, or has too many clients; retry shortly"))
         elif status.split(" ")[1:2] in (["502"], ["504"]):
@@ -277,9 +279,9 @@ class ClientConnection(FrameConnection):
             if reason:
                 self._refused("", NotUpgraded(f"{self.address} refused the connection ({status[9:12]}): {reason}"))
             elif reason is not None:
-                self._refused(f"it answers {status[:100]!r}")
+                self._refused(f"it responded with {status[:100]!r}")
         elif len(received) > end + 4:
-            self._refused("it sends frames without being asked")
+            self._refused("it sent unsolicited frames")
         else:
             self._handshake = None
             self._upgraded.set_result(None)
@@ -288,7 +290,7 @@ class ClientConnection(FrameConnection):
         if not self._upgraded.done():
             self._upgraded.set_exception(
                 error
-                or NotUpgraded(f"{self.address} is no FlyQ client port: {what}; is it another service, or a proxy?")
+                or NotUpgraded(f"{self.address} is not a FlyQ client port: {what}; check the address and any proxy")
             )
         self.abort()
 
@@ -298,7 +300,7 @@ class ClientConnection(FrameConnection):
         """Notice a dead peer: TCP alone would take many minutes."""
         silent = self._loop.time() - self.last_received
         if self.last_received == self._received_before_heartbeat:
-            self._give_up(ConnectionLost(f"nothing came for {silent:.0f} s"))
+            self._give_up(ConnectionLost(f"nothing was received for {silent:.0f} s"))
             return
         if silent >= _HEARTBEAT_SECONDS / 2:
             self._received_before_heartbeat = self.last_received
@@ -318,7 +320,7 @@ class ClientConnection(FrameConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         """Every call under way fails; whether the broker did what was asked is not known."""
         if self._lost is None:
-            reason = f": {exc}" if exc else " by the other side"
+            reason = f": {exc}" if exc else " by the broker"
             self._lost = ConnectionLost(f"the connection to {self.address} was closed{reason}")
         super().connection_lost(exc)
         if self._pulse is not None:

@@ -1,4 +1,4 @@
-"""What both ends of a connection share: an asyncio protocol around a `FrameAssembler`."""
+"""The asyncio protocol around a `FrameAssembler`, shared by client and server connections."""
 
 from __future__ import annotations
 

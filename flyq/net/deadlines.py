@@ -1,4 +1,4 @@
-"""When a connection's peer is too slow, as a decision without clock or socket. All times are seconds of the loop."""
+"""Decide when a connection has timed out. No I/O; times are event loop seconds."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ class Deadlines:
         if self.ends_at is not None or self.paused_at is not None:
             return None
         if not self.greeted and now - self.made > limits.HELLO_TIMEOUT_MS / 1000:
-            return RequestTimedOut("no frame came in the time allowed for the first one")
+            return RequestTimedOut("timed out waiting for the first frame")
         if self.waits_since is not None:
             if now - self.waits_since > limits.MEMORY_TIMEOUT_MS / 1000:
-                return BrokerBusy("the broker has had no memory for a request of this size; retry with backoff")
+                return BrokerBusy("timed out waiting for memory for a request of this size; retry with backoff")
         elif self.frame_began is not None and is_read:
             if now - last_received > patience:
-                return RequestTimedOut("a frame began, but its rest does not come")
+                return RequestTimedOut("timed out waiting for the rest of a frame")
             if now - self.frame_began > limits.FRAME_TIMEOUT_MS / 1000:
                 return RequestTimedOut("a frame took too long to arrive")
         return None

@@ -1,7 +1,6 @@
-"""A future that tells one listener at once, in the stack of whoever settles it.
+"""A future that calls one listener exactly once, synchronously, when it completes.
 
-asyncio calls the callbacks of a future in the loop's next pass, and an answer that goes through two of them leaves two
-passes later, behind whatever else was due meanwhile. Invariant: the listener is called exactly once.
+asyncio defers callbacks to the next loop iteration, which would delay a response once for each chained future.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ class EagerFuture(asyncio.Future[T]):
 
     def tell(self, listener: Callable[[], Any]) -> None:
         """Call it when this is done; there is one listener."""
-        assert self._listener is None, "a prompt has one listener"
+        assert self._listener is None, "an EagerFuture supports only one listener"
         if self.done():
             self.get_loop().call_soon(listener)
         else:

@@ -1,4 +1,4 @@
-"""Choose the local addresses to listen on."""
+"""Choose the addresses to listen on, and close listeners without leaking connections."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A TLS connection that is given little at a time.
+"""Flow control for writes to a TLS connection.
 
-The loops' TLS enciphers whatever it is given at once, and moves it to a buffer behind it that no count shows: a peer
-who does not read would hold as much as he asks for. So what the socket does not take waits here, and is counted.
+The event loop encrypts each write at once into a buffer that it does not count, so a peer that does not read could hold
+unlimited memory. Data that the socket cannot accept is therefore queued and counted here.
 """
 
 from __future__ import annotations

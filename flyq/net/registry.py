@@ -1,4 +1,4 @@
-"""All client connections of a broker: their common budgets, the deadlines of those that are too slow, and the end."""
+"""Track a broker's client connections: shared memory budgets, timeouts and shutdown."""
 
 from __future__ import annotations
 
@@ -134,7 +134,9 @@ class ConnectionRegistry:
             why = self._gate.over(peer.session)
             return AuthenticationFailed(f"{why}: log in again") if why else None
         if age > limits.HELLO_TIMEOUT_MS / 1000 and self._gate.asks():
-            return NotAuthorized("this cluster asks who you are: log in first")
+            return NotAuthorized(
+                "authentication required: pass --config client.toml, or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD"
+            )
         return None
 
     def stages_of(self, api: Api, received: float) -> Stages | None:

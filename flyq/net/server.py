@@ -1,8 +1,7 @@
-"""The broker's end of a connection: frames in, requests to a handler, replies out, all within bounds.
+"""The broker side of a client connection: read requests, call the handler and write responses.
 
-A connection is read no further while it has too many requests under way, while its peer does not take its answers,
-while it waits for memory, or while the broker's request memory is used up; but a large frame that has its memory is
-read to its end. The registry looks after all connections of a broker.
+Reading pauses while too many requests are in flight, the client is not reading responses, or request memory is
+unavailable. A large frame that has already reserved memory is read to its end.
 """
 
 from __future__ import annotations
@@ -201,7 +200,7 @@ class ServerConnection(FrameConnection):
                 self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), self._serving)
             else:
                 self._registry.budget.give(frame.cost)
-                self._fail(MalformedFrame(f"a client sends requests and heartbeats, not frames of kind {kind}"))
+                self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
                 break
             if waiting and self._loop.time() > turn_ends:
                 self._loop.call_soon(self._serve)  # other connections first
@@ -296,14 +295,14 @@ class ServerConnection(FrameConnection):
 
     def _send_error(self, header: FrameHeader, error: Exception) -> int:
         if not isinstance(error, FlyqError):
-            _log.error("request %s of %s failed", header.api_key, self.peer.remote, exc_info=error)
+            _log.error("request %s from %s failed", header.api_key, self.peer.remote, exc_info=error)
             error = FlyqError(f"{type(error).__name__}: the broker's log has the details")
         self._send(header, Kind.ERROR, error_message(error))
         return error.code
 
     def _fail(self, error: FlyqError) -> None:
         """The peer broke the protocol: say so, then close."""
-        _log.info("connection of %s closed: %s", self.peer.remote, error.message)
+        _log.info("connection from %s closed: %s", self.peer.remote, error.message)
         self._failed = True
         self._deadlines.ends_at = self._loop.time()
         self._outbox.send()
@@ -349,7 +348,7 @@ class ServerConnection(FrameConnection):
         if deadlines.paused_at is not None:
             self._count_unsent()
         if deadlines.is_stuck(now):
-            _log.warning("connection of %s closed: it does not read what it is sent", self.peer.remote)
+            _log.warning("connection from %s closed: the client is not reading responses", self.peer.remote)
             self.abort()
             return
         patience = self._registry.patience(now, self._assembler.reserved > RECEIVE_BUFFER)

@@ -1,9 +1,7 @@
-"""What quotas make of one connection: requests wait until their sender has what it may have again, and it is told for
-how long. A client that waits by itself never notices more than that.
+"""Delay the requests of a connection that exceeds its quota, and report the throttle time to the client.
 
-Nobody's waiting is at the cost of others: a request is held for `HELD_SECONDS` at most, a large one only while there is
-plenty of memory; then it is refused, and the socket is read no further for a while. Logins and heartbeats of groups
-pass: who has to wait stays who he is, and keeps his partitions.
+A request is held for at most `HELD_SECONDS`, and a large one only while memory is plentiful. After that it is rejected
+and reading pauses. Logins and group heartbeats are exempt, so clients keep their sessions and partitions.
 """
 
 from __future__ import annotations
@@ -108,7 +106,7 @@ class ConnectionThrottle:
                 self.close()
                 self.rests = True
                 self._timer = self._loop.call_later(min(debt, HELD_SECONDS), self._look)
-            raise BrokerBusy(f"more was asked than the quota allows; ask again in {debt:.1f} s")
+            raise BrokerBusy(f"quota exceeded; retry in {debt:.1f} s")
         self._payer.received(FRAME_SIZE + header.body_size, now)
 
     def leave(self, metadata: bytes, payload: Sequence[Buffer]) -> int:

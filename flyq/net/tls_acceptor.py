@@ -1,9 +1,7 @@
-"""Connections of a TLS port, up to the end of their handshake: few at a time, and at a pace that leaves the event loop
-to those who are connected.
+"""Accept TLS connections, limiting the number and rate of handshakes to protect established clients.
 
-A stranger costs memory and time before he is anybody. So connections are counted from the moment they are taken, and
-the oldest gives way to a new one when there are too many. Whoever has said hello stands in line for a handshake; while
-the line is long no more are taken, but wait in the kernel's.
+Connections count from accept, and at the limit the oldest is evicted. Those that have sent a ClientHello queue for a
+handshake. While that queue is long, new connections stay in the kernel's backlog.
 """
 
 from __future__ import annotations
@@ -91,7 +89,7 @@ class TlsAcceptor:
                 try:
                     accepted, _ = await self._loop.sock_accept(listening)
                 except OSError as error:
-                    _log.warning("a connection cannot be taken: %s", error.strerror or error)
+                    _log.warning("cannot accept a connection: %s", error.strerror or error)
                     await asyncio.sleep(_PAUSE)
                     continue
                 self._begin(accepted)

@@ -1,4 +1,4 @@
-"""A token bucket: a rate on average, a burst at once, and debts that are waited off. Pure: times are arguments."""
+"""A token bucket whose balance can be negative. Times are arguments."""
 
 from __future__ import annotations
 

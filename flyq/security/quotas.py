@@ -1,10 +1,8 @@
-"""How much each user and each address may ask of this broker, and what it has asked. Pure: times are arguments.
+"""Track per-user and per-address quotas on this broker. Times are arguments.
 
-Who takes more bytes or requests than it may is served, and then waits until its average is right again: a `Payer` says
-for how long. What is counted by number (partitions, producer ids, groups, connections) is refused instead.
-
-The quota of a name goes before that of `User:*`, the one of the smallest network before others. It is what each user,
-and each address, may have by itself; both count for who comes by a name from an address.
+Exceeding a byte or request rate delays later requests. Exceeding a count (partitions, producer ids, groups,
+connections) is an error. A user's quota overrides `User:*`, and the most specific network applies. Each user and each
+address is metered separately, and a request counts against both.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ GROUP_SECONDS = 60.0
 
 REQUESTS, BYTES_IN, BYTES_OUT = "requests_per_second", "bytes_in_per_second", "bytes_out_per_second"
 RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
-HOURLY = {"partitions": "new partitions an hour", "producer_ids": "producer ids an hour"}
+HOURLY = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
 
 
 class Account:
@@ -170,7 +168,7 @@ class Quotas:
             else:
                 count = sum(other.principal == peer.principal for other in peers())
             if count > most:
-                raise _exceeded(account, "connections", "connections to a broker")
+                raise _exceeded(account, "connections", "connections per broker")
 
     # -- whose quota --------------------------------------------------------------------------------------
 
@@ -202,4 +200,4 @@ class Quotas:
 
 
 def _exceeded(account: Account, limit: str, what: str) -> QuotaExceeded:
-    return QuotaExceeded(f"{account.who} may have {account.limits[limit]} {what}", {"limit": limit})
+    return QuotaExceeded(f"{account.who} is limited to {account.limits[limit]} {what}", {"limit": limit})

@@ -1,6 +1,4 @@
-"""Prometheus' text format (0.0.4), written piece by piece: a broker with thousands of partitions tells tens of
-thousands of numbers, for which prometheus-client needs four times as long, in one go.
-"""
+"""Render the Prometheus text format (0.0.4) in chunks. `docs/reference/metrics.md` compares prometheus-client."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Logs: the standard library's logging, one line per event, as text or JSON, on stderr.
+"""Log to stderr as text or JSON, one line per event.
 
-What a stranger sent may stand in a message: control characters are escaped, so that nobody writes lines of his own or
-commands to a terminal, and a line's length is bounded.
+Messages can contain untrusted text, so control characters are escaped and line length is limited.
 """
 
 from __future__ import annotations
@@ -65,9 +64,9 @@ def setup_logging(level: str = "info", form: str = "text", stream: TextIO | None
     for an unknown level or form."""
     number = logging.getLevelNamesMapping().get(level.upper())
     if number is None:
-        raise ValueError(f"log level {level!r} is not known; known are debug, info, warning, error")
+        raise ValueError(f"unknown log level {level!r}; choose from debug, info, warning, error")
     if form not in ("text", "json"):
-        raise ValueError(f"log form {form!r} is not known; known are text, json")
+        raise ValueError(f"unknown log format {form!r}; choose from text, json")
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(TextFormatter() if form == "text" else JsonFormatter())
     root = logging.getLogger(_ROOT)

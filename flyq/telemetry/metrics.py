@@ -1,7 +1,6 @@
-"""Counters, gauges and histograms that cost about 100 ns, because the hot path touches several for every request.
+"""Counters, gauges and histograms that cost about 100 ns per update, because each request updates several.
 
-A `Cell` is a plain number that its owner keeps and adds to; families hold the cells by label. Whoever reads `/metrics`
-gets text that was made on the event loop in slices, so that no request waits for it.
+A family holds one `Cell` per label set. Scrapes run on the event loop in short slices, so requests are not delayed.
 """
 
 from __future__ import annotations
@@ -201,7 +200,7 @@ class Metrics:
 
     def _claim(self, name: str) -> None:
         if name in self._families:
-            raise ValueError(f"metric {name} exists already")
+            raise ValueError(f"metric {name} already exists")
 
 
 def gauge_snapshot(

@@ -197,7 +197,7 @@ async def test_what_is_too_long_is_refused_by_itself_and_by_its_name(client: Cli
     found = await admin.create_topics(["x" * 256, long, "fine"], raise_errors=False)
     errors = [outcome.error for outcome in found.values()]
     assert [type(error) for error in errors] == [e.InvalidName, e.InvalidName, type(None)]
-    assert errors[0] is not None and "at most 249 characters, this one has 256" in errors[0].message
+    assert errors[0] is not None and "at most 249 characters, not 256" in errors[0].message
     for length in (1_001, 5_000):
         told = f"validators has a value of {length:,} characters, at most 1,000"
         for call in (

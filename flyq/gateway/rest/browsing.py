@@ -1,4 +1,4 @@
-"""Records for people who look into a log: filtered, cut to what can be shown, a page at a time; without I/O."""
+"""Filter, truncate and paginate records for display. No I/O."""
 
 from __future__ import annotations
 

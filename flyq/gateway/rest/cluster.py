@@ -1,6 +1,4 @@
-"""The whole cluster from any of its brokers: why it needs attention, what each broker says of itself, and what the last
-minutes were like. Brokers that do not answer are told as such, and keep nobody waiting for long.
-"""
+"""Cluster-wide health, broker details and history. Unresponsive brokers are reported after a short timeout."""
 
 from __future__ import annotations
 
@@ -62,7 +60,7 @@ class RestCluster:
         )
         found: list[tuple[str, str, str]] = []
         if cluster.controller is None:
-            why = "no broker leads the metadata: nothing can be changed, no leader can be elected"
+            why = "no controller is elected: metadata changes and leader elections are unavailable"
             found.append(("cluster", codes.NO_CONTROLLER, why))
         found += _of_brokers(cluster, told)
         if cluster.leaderless or cluster.under_replicated or cluster.under_min_isr:
@@ -145,7 +143,7 @@ def _of_brokers(
     for broker in cluster.brokers:
         name, answer = f"broker {broker.broker_id}", told[broker.broker_id]
         if broker.fenced:
-            why = "it is fenced: its heartbeats do not arrive, it leads nothing"
+            why = "it is fenced after missing heartbeats and leads no partitions"
             found.append((name, codes.BROKER_FENCED, why))
         if isinstance(answer, FlyqError):
             found.append((name, codes.BROKER_UNREACHABLE, answer.message))

@@ -1,6 +1,4 @@
-"""Read-only REST of consumer groups: `/v1/groups`, `/v1/groups/{id}`; lag as the leaders of the partitions tell it,
-whom this broker asks. Ids are bytes of any kind: percent-encoded in paths, as text in answers.
-"""
+"""`/v1/groups` and `/v1/groups/{id}`, with lag from the partition leaders. Ids are percent-encoded in paths."""
 
 from __future__ import annotations
 
@@ -169,7 +167,7 @@ class RestGroups:
                 return lag, max(0.0, (self._wall_ms() - written) / 1000), ""
             if offset >= result.high_watermark:
                 return 0, 0.0, ""  # compaction has removed all the rest
-        return lag, None, "too many batches without records behind the committed offset"
+        return lag, None, "too many empty batches after the committed offset"
 
 
 def _named(group: bytes) -> dict[str, str]:
@@ -206,5 +204,5 @@ def _after(request: web.Request) -> bytes:
 
 def _checked(group: bytes) -> bytes:
     if not 1 <= len(group) <= MAX_GROUP_ID:
-        raise InvalidRequest(f"the id of a group has 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
+        raise InvalidRequest(f"a group id must have 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
     return group

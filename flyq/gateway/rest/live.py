@@ -1,8 +1,7 @@
-"""`GET /v1/live?path=...`: any answers of this port, again whenever they change, as server-sent events.
+"""`GET /v1/live?path=...`: stream REST responses as server-sent events whenever they change.
 
-An event is named by the place of its path in the query; its data is the JSON that a GET of the path gives. Of each path
-only the newest answer waits to be sent, so a browser that is slow sees fewer of them, and one that never reads costs a
-bounded amount of memory until it is dropped.
+An event's name is the index of its path in the query. Only the latest response per path is queued, so a slow client
+skips updates and uses bounded memory.
 """
 
 from __future__ import annotations
@@ -63,13 +62,15 @@ class Live:
         paths = [_checked(path) for path in request.query.getall("path", [])]
         every = number(request.query.get("every", "1"), "every", 1, 60)
         if not 1 <= len(paths) <= MAX_PATHS:
-            raise InvalidRequest(f"`path` is to be given 1 to {MAX_PATHS} times, not {len(paths)}")
+            raise InvalidRequest(f"`path` must be given 1 to {MAX_PATHS} times, not {len(paths)}")
         if len(self.streams) >= MAX_STREAMS:
-            raise BrokerBusy(f"{MAX_STREAMS} pages are open already; close some, or ask another broker")
+            raise BrokerBusy(f"{MAX_STREAMS} live streams are already open; close some pages or use another broker")
         session = session_of(request)
         owner = session.principal if session is not None else ""
         if owner and sum(stream.owner == owner for stream in self.streams) >= MOST_OF_ONE:
-            raise BrokerBusy(f"{owner} has {MOST_OF_ONE} pages open already; close some, or ask another broker")
+            raise BrokerBusy(
+                f"{owner} already has {MOST_OF_ONE} live streams open; close some pages or use another broker"
+            )
         stream = _Stream(self, request, paths, every, owner)
         self.streams.add(stream)
         try:
@@ -200,7 +201,7 @@ def _checked(path: str) -> URL:
     except ValueError:
         url = URL("")
     if url.is_absolute() or not url.path.startswith("/v1/") or url.path in _NOT_FOLLOWED:
-        raise InvalidRequest(f"`path` is a path below /v1/ of this port, not {path[:200]!r}")
+        raise InvalidRequest(f"`path` must be a path under /v1/, not {path[:200]!r}")
     return url
 
 
@@ -210,15 +211,15 @@ async def _get(registry: ConnectionRegistry, request: web.Request, path: URL) ->
     inner._match_info = found  # as aiohttp does before it calls a handler
     try:
         if found.http_exception is not None:
-            raise InvalidRequest(f"there is nothing to follow at {path.path[:200]}")
+            raise InvalidRequest(f"no streamable resource at {path.path[:200]}")
         response = await metered(registry, inner, found.handler)
         body = response.body if isinstance(response, web.Response) else None
         if not isinstance(body, bytes) or len(body) > MAX_EVENT:
-            raise InvalidRequest(f"the answer of {path.path[:200]} cannot be followed; ask for less of it")
+            raise InvalidRequest(f"the response of {path.path[:200]} cannot be streamed; request less data")
     except FlyqError as error:
         body = error_response(error).body
     except Exception:
-        _log.exception("%s cannot be followed", path)
+        _log.exception("%s cannot be streamed", path)
         body = error_response(FlyqError("the broker's log has the details")).body
     assert isinstance(body, bytes)
     return body

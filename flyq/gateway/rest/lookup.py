@@ -1,4 +1,4 @@
-"""`GET /v1/topics/{name}/lookup`: records by a secondary index, partition after partition, a page at a time."""
+"""`GET /v1/topics/{name}/lookup`: paginated secondary index lookups, one partition at a time."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class RestLookup:
 def _template(query: Any) -> LookupRequest:
     field, value, order = query.get("field", ""), query.get("value"), query.get("order", "newest")
     if not field or len(field) > 255:
-        raise InvalidRequest("`field` is missing, or no field: key, header:NAME, json:PATH or cbor:PATH")
+        raise InvalidRequest("`field` must be key, header:NAME, json:PATH or cbor:PATH")
     prefix = query.get("prefix") in ("1", "true")
     if value is None and not prefix:
         raise InvalidRequest("`value` is missing")
@@ -81,10 +81,10 @@ def _template(query: Any) -> LookupRequest:
     if len(data) > MAX_LOOKUP_VALUE:
         raise InvalidRequest(f"`value` has {len(data)} bytes; {MAX_LOOKUP_VALUE} are allowed")
     if order not in ("newest", "oldest"):
-        raise InvalidRequest("`order` is newest or oldest")
+        raise InvalidRequest("`order` must be newest or oldest")
     limit = query.get("limit", "100")
     if not (limit.isascii() and limit.isdigit() and len(limit) < 6 and 1 <= int(limit) <= MAX_LOOKUP_HITS):
-        raise InvalidRequest(f"`limit` is a number from 1 to {MAX_LOOKUP_HITS}")
+        raise InvalidRequest(f"`limit` must be a number from 1 to {MAX_LOOKUP_HITS}")
     return LookupRequest([], field, data, prefix, order == "newest", int(limit))
 
 
@@ -94,9 +94,9 @@ def _cursor(text: str, numbers: list[int]) -> tuple[int, int]:
         return 0, FROM_EDGE
     partition, _, start = text.partition(":")
     if partition not in map(str, numbers) or not (start == "-1" or (start.isascii() and start.isdigit())):
-        raise InvalidRequest("`cursor` is what the answer before gave")
+        raise InvalidRequest("`cursor` must come from the previous response")
     if len(start) > 18:
-        raise InvalidRequest("`cursor` names no offset")
+        raise InvalidRequest("`cursor` has no valid offset")
     return numbers.index(int(partition)), int(start)
 
 

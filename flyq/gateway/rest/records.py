@@ -1,5 +1,6 @@
-"""`GET /v1/topics/{name}/records`: a page of records from an offset or a time, in either direction, of one partition or
-several by their times; bounded in number, bytes and time. Logs are read by ordinary fetches, which go to their leaders.
+"""`GET /v1/topics/{name}/records`: a page of records from an offset or time, in either direction.
+
+Partitions are fetched from their leaders and merged by timestamp. A page is limited in records, bytes and time.
 """
 
 from __future__ import annotations
@@ -157,7 +158,7 @@ def _offset(text: str, low: int, high: int, by_time: list[int]) -> int:
     if text in ("start", "end"):
         return low if text == "start" else high
     if not text.isdigit():
-        raise InvalidRequest("`from` is start, end, an offset, or @ and a time")
+        raise InvalidRequest("`from` must be start, end, an offset or @TIME")
     return number(text, "from", 0, 2**63 - 1)
 
 
@@ -165,7 +166,7 @@ def _partitions(text: str, topic: str, count: int) -> list[int]:
     """Those that are named, else all."""
     chosen = [partition_of(part, topic, count) for part in text.split(",") if part] or list(range(count))
     if len(chosen) > MOST_PARTITIONS:
-        raise InvalidRequest(f"{len(chosen)} partitions are too many for one page; name some: `partition=0,1`")
+        raise InvalidRequest(f"{len(chosen)} partitions are too many for one page; select some with `partition=0,1`")
     return list(dict.fromkeys(chosen))
 
 

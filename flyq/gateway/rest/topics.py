@@ -1,7 +1,4 @@
-"""Read-only REST: topics, partitions, their health, watermarks and index state, brokers (groups: `rest_groups`). The
-same answers as over the frame protocol, from the same handlers, as JSON. Long lists come in pages: `next_page` in the
-answer, `?after=` in the next request.
-"""
+"""REST routes for topics, partitions, indexes and brokers. To paginate, pass `next_page` as `?after=`."""
 
 from __future__ import annotations
 
@@ -215,7 +212,7 @@ def _page(after: list[Any] | None) -> str:
 def _after(request: web.Request) -> str:
     after = request.query.get("after", "")
     if len(after) > 255:
-        raise InvalidRequest("`after` is longer than a topic's name")
+        raise InvalidRequest("`after` exceeds the maximum length of a topic name")
     return after
 
 
@@ -225,7 +222,7 @@ def _after_partition(request: web.Request) -> list[Any] | None:
         return None
     topic, _, partition = after.rpartition(":")
     if not topic or not (partition.isascii() and partition.isdigit() and len(partition) <= 10):
-        raise InvalidRequest("`after` is TOPIC:PARTITION, the `next_page` of the answer before")
+        raise InvalidRequest("`after` must be TOPIC:PARTITION, the `next_page` of the previous response")
     return [topic[:255], int(partition)]
 
 

@@ -1,4 +1,4 @@
-// The frame of the dashboard: which page is shown, and what every page has.
+// Routing and the layout shared by all pages.
 import { h, plain, put } from "./dom.js";
 import { Live, get } from "./live.js";
 import { problem, things } from "./status.js";
@@ -35,7 +35,7 @@ function connected(on) {
     get("/v1/brokers").then((answer) => { ({ brokers } = answer); }, () => {});
   } else silence = setTimeout(() => {
     const others = brokers.filter((broker) => `${broker.host}:${broker.port}` !== location.host && broker.port);
-    put(away, h("p", { class: "notice bad", role: "alert" }, `The broker at ${location.host} does not answer. `, others.length ? ["Look at the cluster through ", others.map((broker, at) => [at ? " or " : "", h("a", { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` }, `broker ${broker.broker_id}`)]), "."] : ""));
+    put(away, h("p", { class: "notice bad", role: "alert" }, `The broker at ${location.host} is not responding. `, others.length ? ["Open the dashboard on ", others.map((broker, at) => [at ? " or " : "", h("a", { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` }, `broker ${broker.broker_id}`)]), "."] : ""));
     away.hidden = false;
   }, 1500);
 }
@@ -75,7 +75,7 @@ class Page {
   health(answer, hear) {
     const found = things(answer.counts);
     unwell.hidden = !found;
-    put(unwell, String(found), h("span", { class: "unseen" }, " things need attention"));
+    put(unwell, String(found), h("span", { class: "unseen" }, " problems need attention"));
     hear?.(answer);
   }
 
@@ -121,7 +121,7 @@ async function show() {
 function themeSwitch() {
   const dark = () => (document.documentElement.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
   const label = () => (dark() ? "Light" : "Dark");
-  const button = h("button", { type: "button", class: "plain", title: "Change the colours", on: { click: () => {
+  const button = h("button", { type: "button", class: "plain", title: "Switch theme", on: { click: () => {
     const next = dark() ? "light" : "dark";
     document.documentElement.dataset.theme = next;
     try { localStorage.setItem("flyq-theme", next); } catch { /* it lasts as long as the page */ }

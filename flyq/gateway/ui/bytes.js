@@ -1,4 +1,4 @@
-// Keys and values as the bytes that they are, and as people want to read them.
+// Decode keys and values for display as text, JSON, CBOR or hex.
 
 const encoder = new TextEncoder();
 const strict = new TextDecoder("utf-8", { fatal: true });
@@ -70,7 +70,7 @@ class Reader {
   }
 
   take(length) {
-    if (length > this.bytes.length - this.at) throw new RangeError("cut off");
+    if (length > this.bytes.length - this.at) throw new RangeError("truncated");
     this.at += length;
     return this.bytes.subarray(this.at - length, this.at);
   }
@@ -112,7 +112,7 @@ class Reader {
 
   many(length, depth, open, close, next) {
     const items = [];
-    if (length !== null && length > this.bytes.length - this.at) throw new RangeError("cut off");
+    if (length !== null && length > this.bytes.length - this.at) throw new RangeError("truncated");
     while (length === null ? this.bytes[this.at] !== 0xff : items.length < length) items.push(next());
     if (length === null) this.take(1);
     const line = `\n${"  ".repeat(depth)}`;
@@ -127,7 +127,7 @@ class Reader {
     if (info === 25) { this.take(2); return String(half(this.view.getUint16(start))); }
     if (info === 26) { this.take(4); return String(this.view.getFloat32(start)); }
     if (info === 27) { this.take(8); return String(this.view.getFloat64(start)); }
-    throw new RangeError("a break without a beginning");
+    throw new RangeError("unexpected break");
   }
 }
 

@@ -1,4 +1,4 @@
-// What is on the page as a command for a shell.
+// Build the shell command equivalent to the current view.
 
 /** One word for a POSIX shell, whatever is in it. */
 export const quoted = (text) => {

@@ -1,4 +1,4 @@
-// Elements out of values. Text is text: nothing here reads markup, whatever a topic, key or record is called.
+// Build DOM elements. Strings are always inserted as text, never as markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 // control characters would not be seen, and those that turn the direction of writing would lie

@@ -1,4 +1,4 @@
-// What happened: one line an event.
+// The event list.
 import { h } from "./dom.js";
 import { clock } from "./format.js";
 
@@ -8,7 +8,7 @@ export const eventLine = (event) => h("li", {},
   h("time", { dateTime: new Date(event.at_ms).toISOString() }, clock(event.at_ms)),
   h("span", { class: "kind" }, KINDS[event.kind] ?? event.kind),
   h("span", { class: "text" }, event.topic ? linked(event) : event.text),
-  (event.who || event.broker_id !== null) && h("span", { class: "who" }, [event.who, event.broker_id !== null && `to broker ${event.broker_id}`].filter(Boolean).join(", ")));
+  (event.who || event.broker_id !== null) && h("span", { class: "who" }, [event.who, event.broker_id !== null && `on broker ${event.broker_id}`].filter(Boolean).join(", ")));
 
 /** The topic's name in the sentence leads to it. */
 function linked({ text, topic }) {

@@ -1,4 +1,4 @@
-// Numbers, sizes and times as people read them.
+// Format numbers, sizes and times.
 
 const whole = new Intl.NumberFormat("en");
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];

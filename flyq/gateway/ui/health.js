@@ -1,4 +1,4 @@
-// Why something needs attention, and what to do about it.
+// Health problems and their runbook entries.
 import { h, plain, put } from "./dom.js";
 import { many } from "./format.js";
 import { get } from "./live.js";

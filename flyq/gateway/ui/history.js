@@ -1,4 +1,4 @@
-// The last minutes, added up over the brokers.
+// Recent metrics, aggregated over brokers.
 import { get } from "./live.js";
 
 const SUMMED = ["received_bytes", "received_records", "sent_bytes", "requests", "errors"];

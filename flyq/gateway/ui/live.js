@@ -1,4 +1,4 @@
-// Answers of this broker, now and whenever they change: one stream a page, none while nobody looks.
+// REST requests and live updates: one stream per page, closed while the page is hidden.
 
 export async function get(path) {
   const answer = await fetch(path, { headers: { Accept: "application/json" } });

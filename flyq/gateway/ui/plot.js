@@ -1,4 +1,4 @@
-// Small plots of the last minutes. Lines are drawn in units of the data; words stand beside them as text.
+// Time series plots.
 import { h, put, svg } from "./dom.js";
 import { clock } from "./format.js";
 

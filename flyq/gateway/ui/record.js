@@ -1,4 +1,4 @@
-// One record, whole: key, headers, and its value in the forms that fit.
+// Record details: key, headers and value.
 import { h, plain, put } from "./dom.js";
 import { asCbor, asHex, asJson, asText, toBytes } from "./bytes.js";
 import { bytes, clock, count } from "./format.js";
@@ -30,7 +30,7 @@ function forms(data) {
 
 /** The value with a tab for each form. `chosen` is kept from record to record. */
 function viewer(value, chosen) {
-  if (value === null) return h("p", { class: "quiet" }, "null: in a compacted topic it deletes the key");
+  if (value === null) return h("p", { class: "quiet" }, "null (a tombstone in a compacted topic)");
   const found = forms(toBytes(value));
   const content = h("pre", { class: "content", tabIndex: 0, role: "tabpanel" });
   const tabs = found.map(([name]) => h("button", { type: "button", role: "tab", on: { click: () => { chosen.form = name; show(name); } } }, name));
@@ -41,7 +41,7 @@ function viewer(value, chosen) {
     put(content, text.length > MOST ? `${text.slice(0, MOST)}\n... ${count(text.length - MOST)} more characters` : text);
   }
   show(found.some(([name]) => name === chosen.form) ? chosen.form : found[0][0]);
-  return [h("div", { class: "tabs", role: "tablist", "aria-label": "Form of the value" }, tabs), content];
+  return [h("div", { class: "tabs", role: "tablist", "aria-label": "Value format" }, tabs), content];
 }
 
 async function copy(button, text) {
@@ -72,6 +72,6 @@ export function whole(record, chosen, close, words) {
       ["Size", `key ${size("key")}, value ${size("value")}`],
       ...record.headers.map(([name, value]) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), h("code", {}, preview(value))]),
     ]),
-    record.cut?.value && h("p", { class: "notice" }, `The first ${bytes(toBytes(record.value).length)} are shown; the command gives all of it.`),
+    record.cut?.value && h("p", { class: "notice" }, `The first ${bytes(toBytes(record.value).length)} are shown; use the command to read the full value.`),
     viewer(record.value, chosen), command(words));
 }

@@ -1,7 +1,7 @@
-// Who has a copy of a partition, and whether it counts.
+// Replica placement and ISR membership.
 import { h } from "./dom.js";
 
-const SAYS = { leads: "leads", synced: "in sync", out: "not in sync", none: "has no copy" };
+const SAYS = { leads: "leader", synced: "in sync", out: "out of sync", none: "no replica" };
 
 export function role(partition, broker) {
   if (partition.leader === broker) return "leads";
@@ -19,7 +19,7 @@ export const replicas = (partition) => h("span", { class: "replicas" }, [...part
 export function cells(partitions, broker, most = 24) {
   const roles = partitions.map((partition) => role(partition, broker));
   const number = (is) => roles.filter((one) => one === is).length;
-  const words = ["leads", "synced", "out"].filter(number).map((is) => `${number(is)} ${SAYS[is]}`).join(", ") || "no copies";
+  const words = ["leads", "synced", "out"].filter(number).map((is) => `${number(is)} ${SAYS[is]}`).join(", ") || "no replicas";
   if (partitions.length > most) return h("span", { class: number("out") ? "state bad" : "" }, words);
   return h("span", { class: "cells", role: "img", "aria-label": words, title: words }, roles.map((is) => h("i", { class: `cell ${is}` })));
 }

@@ -1,4 +1,4 @@
-// How things are: a mark, never by its colour alone, and words.
+// Status indicators, which never rely on colour alone.
 import { h } from "./dom.js";
 
 /** `kind`: ok, warn, bad or off. */
@@ -26,7 +26,7 @@ export function troubles(problems) {
   const kinds = new Map();
   for (const problem of problems) kinds.set(problem.kind, (kinds.get(problem.kind) ?? 0) + 1);
   if (!kinds.size) return state("ok", "healthy");
-  const words = [...kinds].map(([kind, all]) => `${all > 1 ? `${all} ` : ""}${kind.replace("-min-isr", " min. in sync").replaceAll("-", " ")}`);
+  const words = [...kinds].map(([kind, all]) => `${all > 1 ? `${all} ` : ""}${kind.replace("-min-isr", " min ISR").replaceAll("-", " ")}`);
   return state([...kinds.keys()].some((kind) => BAD.has(kind)) ? "bad" : "warn", words.join(", "), problems.map((one) => one.reason).join("\n"));
 }
 

@@ -1,4 +1,4 @@
-// Tables that stay quick with thousands of rows: only what is on the screen is in the document.
+// Virtualized tables: only visible rows are in the document.
 import { h, plain, put } from "./dom.js";
 
 const HEIGHT = 38;
@@ -11,7 +11,7 @@ const ALL = 150;
  * `key(row)` names a row for as long as it lives. `seen(rows)` hears which rows are on the screen.
  */
 export class Table {
-  constructor({ label, columns, key, empty = "There is nothing here.", seen = null, open = null, sort = null }) {
+  constructor({ label, columns, key, empty = "No data.", seen = null, open = null, sort = null }) {
     Object.assign(this, { columns, key, empty, seen, open, sorted: sort });
     this.rows = [];
     this.made = new Map();

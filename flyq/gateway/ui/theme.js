@@ -1,4 +1,4 @@
-// Before anything is drawn: the colours that were chosen here last, else those of the system.
+// Apply the saved or system theme before the first paint.
 (() => {
   let theme = null;
   try { theme = localStorage.getItem("flyq-theme"); } catch { /* storage is switched off */ }

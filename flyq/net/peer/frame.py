@@ -1,8 +1,7 @@
-"""Frames of a link, without I/O: `size:u32 kind:u8 body`, big-endian, `size` counts kind and body.
+"""Inter-broker framing, without I/O: `size:u32 kind:u8 body`, big-endian, where `size` covers kind and body.
 
-Invariant: no buffer exists for a frame whose announced size was not checked against the limit that holds at that
-moment (RF15). Small frames are cut out of the reader's own room; the body of a large one is received into a buffer of
-its exact size. TLS below keeps bytes from being changed, so frames carry no checksum.
+The size is checked against the current limit before any allocation (RF15). Small frames use the reader's buffer, and
+large ones get their own. Frames have no checksum because TLS protects their integrity.
 """
 
 from __future__ import annotations
@@ -108,9 +107,9 @@ class FrameReader:
             return None
         size, kind = _HEAD.unpack_from(self._view, start)
         if size > self.limit:
-            raise FrameTooLarge(f"a frame announces {size} bytes, {self.limit} are allowed")
+            raise FrameTooLarge(f"frame size of {size} bytes exceeds the limit of {self.limit}")
         if size < 1 or kind not in KINDS:
-            raise MalformedFrame(f"a frame of kind {kind} and {size} bytes is none that a broker sends")
+            raise MalformedFrame(f"invalid frame of kind {kind} and {size} bytes")
         whole = _HEAD.size - 1 + size
         if held < whole:
             if whole - held > min(_LARGE, len(self._view) // 2):

@@ -1,4 +1,4 @@
-"""Who is at the other end of a connection, and what becomes of those who must not be (RF15, R4)."""
+"""Verify the identity of a peer broker and report rejected connections (RF15, R4)."""
 
 from __future__ import annotations
 
@@ -35,17 +35,19 @@ async def identified(link: Link, own: Identity, members: Collection[int]) -> int
     try:
         identity = await link.secured()
     except TimeoutError:
-        raise RefusedError(Refusal.TLS, "the handshake took too long") from None
+        raise RefusedError(Refusal.TLS, "the handshake timed out") from None
     except OSError as error:
-        raise RefusedError(Refusal.TLS, f"no handshake: {error}", broke=isinstance(error, ConnectionError)) from None
+        raise RefusedError(
+            Refusal.TLS, f"the handshake failed: {error}", broke=isinstance(error, ConnectionError)
+        ) from None
     if identity is None:
-        raise RefusedError(Refusal.IDENTITY, "the certificate names no broker")
+        raise RefusedError(Refusal.IDENTITY, "the certificate has no broker URI SAN")
     if identity.cluster_id != own.cluster_id:
         raise RefusedError(Refusal.CLUSTER, f"the certificate is for cluster {identity.cluster_id!r}")
     if identity.node_id == own.node_id:
         raise RefusedError(Refusal.DUPLICATE, f"another process has the certificate of this node, {identity}")
     if identity.node_id not in members:
-        raise RefusedError(Refusal.IDENTITY, f"node {identity.node_id} is no member of this cluster")
+        raise RefusedError(Refusal.IDENTITY, f"node {identity.node_id} is not a member of this cluster")
     return identity.node_id
 
 
@@ -59,17 +61,17 @@ async def heard(link: Link, own: Identity, members: Collection[int], peer: int |
     except FlyqError as error:
         raise RefusedError(Refusal.HELLO, error.message) from None
     except TimeoutError:
-        raise RefusedError(Refusal.HELLO, "no hello came in time") from None
+        raise RefusedError(Refusal.HELLO, "timed out waiting for the hello") from None
     except OSError as error:
-        raise RefusedError(Refusal.HELLO, f"no hello: {error}", broke=True) from None
+        raise RefusedError(Refusal.HELLO, f"no valid hello: {error}", broke=True) from None
     if hello.cluster_id != own.cluster_id:
         raise RefusedError(Refusal.CLUSTER, f"the hello names cluster {hello.cluster_id!r}")
     if peer is not None and hello.node_id != peer:
-        raise RefusedError(Refusal.IDENTITY, f"the hello names node {hello.node_id}, expected was {peer}")
+        raise RefusedError(Refusal.IDENTITY, f"the hello names node {hello.node_id}, expected {peer}")
     if hello.node_id == own.node_id:
-        raise RefusedError(Refusal.DUPLICATE, f"another process calls itself node {own.node_id}")
+        raise RefusedError(Refusal.DUPLICATE, f"another process uses node id {own.node_id}")
     if hello.node_id not in members:
-        raise RefusedError(Refusal.IDENTITY, f"node {hello.node_id} is no member of this cluster")
+        raise RefusedError(Refusal.IDENTITY, f"node {hello.node_id} is not a member of this cluster")
     return hello
 
 

@@ -1,8 +1,7 @@
-"""One connection between two nodes: TLS, then a hello each way, then messages and heartbeats (RF15).
+"""One connection between two brokers: TLS, a hello in each direction, then messages and heartbeats (RF15).
 
-Invariants: nothing the peer sent is looked at before its certificate has been judged (it is not even deciphered, R4),
-and no frame but a small hello before its hello has; what waits to be sent is bounded. Without TLS the hello alone says
-who the peer is. The owner judges; a link only carries.
+Nothing is decrypted before the link's owner accepts the peer's certificate (R4), and only a small hello is read before
+it accepts the hello. The send queue is bounded. Without TLS, the hello alone identifies the peer.
 """
 
 from __future__ import annotations
@@ -153,7 +152,7 @@ class Link(asyncio.BufferedProtocol):
                 return await asyncio.shield(future)
         except asyncio.CancelledError:
             if future.cancelled():
-                raise ConnectionResetError("the connection broke") from None
+                raise ConnectionResetError("the connection was lost") from None
             raise
 
     def open(self, on_message: Callable[[Any], None], on_broken: Callable[[FlyqError], None]) -> None:
@@ -273,7 +272,7 @@ class Link(asyncio.BufferedProtocol):
     def _handle(self, frame: Frame) -> None:
         if self._on_message is None:
             if frame.kind != KIND_HELLO:
-                raise MalformedFrame("a link starts with a hello")
+                raise MalformedFrame("the first frame must be a hello")
             self.hello = decode_hello(frame.body, self._settings.protocol)
             self._hello.set_result(self.hello)
             self._read_on(False)  # until the owner has judged it
@@ -282,7 +281,7 @@ class Link(asyncio.BufferedProtocol):
         elif frame.kind == KIND_PING:
             self._write(encode_frame(KIND_PONG))
         elif frame.kind == KIND_HELLO:
-            raise InvalidRequest("a second hello on one link")
+            raise InvalidRequest("unexpected second hello")
 
     def _break(self, error: FlyqError) -> None:
         if self._on_broken is not None:

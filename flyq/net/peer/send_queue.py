@@ -1,8 +1,7 @@
-"""What waits to be sent on one connection, and how it gets to the loop's transport.
+"""The FIFO send queue of an inter-broker connection.
 
-Invariants: bytes leave in the order in which they were put; large buffers are never joined or copied while they wait,
-and the loop's transport is given no more than about one piece beyond what the system takes, so that what it copies (it
-copies what it cannot send) stays small. A buffer must not change before it was sent.
+Large buffers are never joined or copied, so they must not change until sent. The transport copies what it cannot send,
+so it is given at most about one chunk more than the socket accepts.
 """
 
 from __future__ import annotations

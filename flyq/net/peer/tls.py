@@ -1,10 +1,9 @@
-"""The transport between brokers: mutual TLS over TCP, one link for each pair of nodes (RF15).
+"""Inter-broker transport: mutual TLS over TCP, with one link per pair of nodes (RF15).
 
-Raft has one, and everything else that brokers say to each other has another, on a port of its own; `LinkSettings` say
-which. Of two nodes the one with the higher id dials; the other, when it is to tell of refused dials (B5), knocks while
-there is no link: a bare connection, closed at once. A stranger gets a slot in `connection_made` and loses it by the
-deadline, or earlier, when all are taken and he holds the oldest; links of known peers take none. One task at a time
-per connection; all on one loop.
+Raft and data traffic each have a transport and port (`LinkSettings`). The node with the higher id connects. While there
+is no link, the other can probe with empty connections to detect a closed port (B5). Unauthenticated connections have a
+deadline and a limited number of slots; the oldest is evicted first. Each connection has at most one task, and all run
+on one event loop.
 """
 
 from __future__ import annotations
@@ -114,7 +113,8 @@ class TlsTransport:
         name = self._settings.name
         if self._tls is None and not self._insecure and not is_loopback(self._listen.host):
             raise ConfigError(
-                f"the {name} address {self._listen} is not loopback: it needs TLS, or to be told that it is insecure"
+                f"the {name} address {self._listen} is not loopback: configure TLS, or explicitly allow insecure "
+                "connections"
             )
         loop = asyncio.get_running_loop()
         try:
@@ -242,7 +242,7 @@ class TlsTransport:
             return False
         try:
             if self._tls is not None and (shown := await identified(link, self.identity, self._peers)) != peer:
-                raise RefusedError(Refusal.IDENTITY, f"node {shown} answers at the address of node {peer}")
+                raise RefusedError(Refusal.IDENTITY, f"found node {shown} at the address of node {peer}")
             link.trust()
             link.say_hello(self._own_hello())
             hello = await heard(link, self.identity, self._peers, peer)
@@ -284,8 +284,7 @@ class TlsTransport:
         if await standing.is_alive(CHALLENGE_TIMEOUT):
             raise RefusedError(
                 Refusal.DUPLICATE,
-                f"a process with node id {peer} is connected and alive, another one calls; two brokers must not "
-                "share an id: stop one of them",
+                f"a second process connected with node id {peer}; two brokers must not share an id: stop one of them",
             )
         standing.abort()
 
@@ -337,7 +336,7 @@ class TlsTransport:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "a task of a transport failed", "exception": task.exception(), "task": task}
+                {"message": "a transport task failed", "exception": task.exception(), "task": task}
             )
 
     def _note(self, error: RefusedError, peer: int | None, how: str) -> None:

@@ -1,8 +1,7 @@
-"""How nodes reach each other: what a node asks of a transport, and what a transport tells a node.
+"""Interfaces and settings of inter-broker transports.
 
-A transport carries bytes between the nodes of one cluster and knows nothing of Raft. It may lose messages, and loses
-none but the last ones while a link stands; it never makes any up, and never delivers one out of order within a link.
-Everything runs on one loop.
+A transport carries opaque messages on one event loop. It never invents messages or reorders them within a link, and can
+lose only the last ones sent on a link.
 """
 
 from __future__ import annotations
@@ -111,19 +110,19 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
     """Raises `MalformedCbor`, `WrongVersion` or `InvalidRequest`."""
     fields: Any = decode(body, max_depth=2)
     if not isinstance(fields, list) or not fields or type(fields[0]) is not int:
-        raise InvalidRequest("a hello is a list that starts with the version of the protocol")
+        raise InvalidRequest("a hello must be a list that starts with the protocol version")
     if fields[0] != protocol:
         raise WrongVersion(
-            f"the other end speaks protocol {fields[0]} and this port {protocol}: another version of FlyQ, or an "
-            "address that belongs to another port"
+            f"the peer uses protocol {fields[0]} and this port {protocol}: check its FlyQ version and the configured "
+            "ports"
         )
     if [type(field) for field in fields[1:]] != [str, int, int, bytes, bool]:
-        raise InvalidRequest("a hello names cluster id, node id, incarnation, life and whether the node rejoins")
+        raise InvalidRequest("a hello must contain cluster id, node id, incarnation, process instance and rejoin flag")
     hello = Hello(*fields[1:])
     if len(hello.cluster_id.encode()) > MAX_CLUSTER_ID or not 0 <= hello.node_id <= MAX_NODE_ID:
         raise InvalidRequest("a hello's cluster id or node id is out of range")
     if not 0 <= hello.incarnation < 2**63 or len(hello.life) != LIFE_SIZE:
-        raise InvalidRequest("a hello's incarnation or life is out of range")
+        raise InvalidRequest("a hello's incarnation or process instance is out of range")
     return hello
 
 

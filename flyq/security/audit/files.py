@@ -1,7 +1,6 @@
-"""The files of an audit log: `audit/<number of the first line>.jsonl` in the data folder, written by a thread of their
-own. Nobody waits for them: what cannot be written is counted, and the log says that it is missing.
+"""Write `audit/<first line number>.jsonl` files on a background thread. Dropped events are counted and logged.
 
-Bounds: files of `FILE_BYTES`, `FILES` of them, the oldest go; `MAX_QUEUED` events that wait for the disk.
+The newest `FILES` files of `FILE_BYTES` each are kept, and at most `MAX_QUEUED` events are queued.
 """
 
 from __future__ import annotations
@@ -128,7 +127,7 @@ class AuditLog:
             self._rotate(before[0])
         assert self._file is not None
         if self._file.append([data]) != len(data):
-            raise OSError("the disk took a part only")
+            raise OSError("short write")
         self._file.sync()
         self._size += len(data)
         self._told += missing

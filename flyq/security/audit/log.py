@@ -1,10 +1,9 @@
-"""The audit log: what happened that a guard should know of, as lines of JSON, each with the SHA-256 of the line before.
+"""The audit log format: JSON lines, each with the SHA-256 of the previous line. No I/O.
 
-So no line can be changed, taken out or put in between without the lines behind it showing it. What a chain cannot
-show is that its end was cut off: who wants to know that keeps the newest hash elsewhere. Without I/O.
+The chain reveals changed, removed and inserted lines. To detect truncation, store the latest hash elsewhere.
 
-A line: `n` (counts up), `at_ms`, `event`, `who`, `remote`, `about`, `outcome` (empty = it was done), `times` (so many
-within a minute; left out = once), `prev`. There are no payloads in it, and no secrets.
+Fields: `n` (sequence number), `at_ms`, `event`, `who`, `remote`, `about`, `outcome` (empty on success), `times`
+(occurrences within a minute, omitted if 1) and `prev`. Payloads and secrets are never logged.
 """
 
 from __future__ import annotations
@@ -164,14 +163,14 @@ def verify(files: Iterable[tuple[str, bytes]]) -> Verdict:
     first, last, head, torn = 0, 0, "", False
     for name, content in files:
         if torn:
-            faults.append(Fault(name, 1, "the file before it ends within a line"))
+            faults.append(Fault(name, 1, "the previous file ends within a line"))
         lines = content.split(b"\n")
         torn = bool(lines.pop())
         for number, data in enumerate(lines, 1):
             try:
                 line = read_line(data)
             except msgspec.MsgspecError as error:
-                faults.append(Fault(name, number, f"this is no line of an audit log: {error}"))
+                faults.append(Fault(name, number, f"invalid audit log line: {error}"))
                 head = hashlib.sha256(data).hexdigest()
                 last += 1
                 continue
@@ -179,17 +178,15 @@ def verify(files: Iterable[tuple[str, bytes]]) -> Verdict:
                 first = line.n
                 named = name.rpartition("/")[2].partition(".")[0]
                 if named.isdecimal() and int(named) != line.n:
-                    faults.append(
-                        Fault(name, number, f"line {line.n} is the first one left of a file from {int(named)}")
-                    )
+                    faults.append(Fault(name, number, f"the file starts at line {line.n} instead of {int(named)}"))
                 known = FIRST if line.n == 1 else line.prev
             else:
                 known = head
                 if line.n != last + 1:
                     faults.append(Fault(name, number, f"line {line.n} follows line {last}"))
             if line.prev != known:
-                faults.append(Fault(name, number, f"what stands before line {line.n} was changed"))
+                faults.append(Fault(name, number, f"the content before line {line.n} was changed"))
             last, head = line.n, hashlib.sha256(data).hexdigest()
     if not last and not torn:
-        faults.append(Fault("", 0, "there is no line, and every broker writes one when it starts"))
+        faults.append(Fault("", 0, "the log is empty, but a broker writes a line at every start"))
     return Verdict(first, last, head, torn, tuple(faults))

@@ -1,8 +1,7 @@
-"""Failed logins cost time: whoever fails again and again has to wait longer and longer. Pure: times are arguments.
+"""Increasing backoff after failed logins. Times are arguments.
 
-Counted by where somebody comes from, once for each name that was tried and once for all of them: who guesses an
-administrator's password keeps only those out who come from the same place under the same name. Many may come from one
-place, behind a proxy for one: who has logged in from there before does not wait for what others did under other names.
+Failures are counted per address and per (address, user), so guessing a password cannot lock the user out elsewhere.
+Addresses can be shared, so a user who has logged in from one is exempt from other users' failures there.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Who is that? Passwords by SCRAM, tokens and client certificates in, sessions out; and when a session is over.
+"""Authenticate SCRAM passwords, tokens and client certificates for all listeners, without blocking.
 
-One object for all doors of a broker. A session stands on what the cluster holds of its credential: a user who is
-deleted or gets another password, a token that is deleted or has expired, ends it. Nothing here waits.
+A session ends when its user is deleted, its password changes, or its token is deleted or expires.
 """
 
 from __future__ import annotations
@@ -112,7 +111,7 @@ class Logins:
         wait = self._attempts.wait(remote, name, self._now())
         if wait > 0:
             self._told("paused", remote, name)
-            raise BrokerBusy(f"too many logins have failed; the next one is looked at in {wait:.0f} s")
+            raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
     def failed(self, remote: str, name: str) -> None:
         """A login came to nothing."""
@@ -125,7 +124,7 @@ class Logins:
         with a password that was changed since gets none. Raises `AuthenticationFailed`."""
         user = self._view().user(name)
         if user is None or shown is None or user.scram != shown:
-            raise AuthenticationFailed("the user was deleted or got another password a moment ago")
+            raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
         self._told("ok", remote, name)
         ends_ms = self._wall_ms() + self.session_ms
@@ -146,7 +145,7 @@ class Logins:
             token = check_token(self._view(), text, self._wall_ms())
         except AuthenticationFailed:
             if self._starting():
-                raise NotReady("the broker is starting: it may not know the token yet; retry shortly") from None
+                raise NotReady("the broker is starting and cannot verify the token yet; retry shortly") from None
             self._told("refused", remote, "a token")
             raise
         self._told("token", remote, token.principal)
@@ -198,12 +197,12 @@ class Logins:
         """Why a session is over; empty = it is not."""
         view = self._view()
         if session.ends_ms and session.ends_ms <= self._wall_ms():
-            return "the time of this login is over"
+            return "the session has expired"
         if session.credential is Credential.TOKEN:
             token = view.token(session.name)
             if token is None or token.hash != session.proof or is_expired(token, self._wall_ms()):
-                return "the token is not valid any more"
-            return "" if token.scopes == session.scopes else "the token is good for something else now"
+                return "the token is no longer valid"
+            return "" if token.scopes == session.scopes else "the token's scopes have changed"
         user = view.user(session.name)
         if user is None:
             return "the user was deleted"

@@ -1,7 +1,6 @@
-"""Which user a client's certificate stands for: rules such as `CN=*` or `DNS=shop.example.com -> shop`.
+"""Map client certificates to users with rules such as `CN=*` or `DNS=shop.example.com -> shop`.
 
-A rule names a part of the certificate and what it has to be, with at most one `*` in it. The user is what stands behind
-the arrow, or what the star stands for, or the whole. The first rule that fits decides.
+The first matching rule applies. The user is the name after `->`, else the text matched by `*`, else the whole value.
 """
 
 from __future__ import annotations
@@ -44,8 +43,8 @@ def parse_rule(text: str) -> PrincipalRule:
     found = _RULE.fullmatch(shown)
     if found is None or found[1] not in (*SUBJECT, *NAMES) or not (found[2] or found[3]):
         raise ConfigError(
-            f"{text[:100]!r} is no rule for certificates; write for example CN=* or DNS=shop.example.com -> shop, with "
-            f"one of {', '.join((*SUBJECT, *NAMES))}, and one * at most"
+            f"{text[:100]!r} is not a certificate rule; write for example CN=* or DNS=shop.example.com -> shop, with "
+            f"one of {', '.join((*SUBJECT, *NAMES))} and at most one *"
         )
     if arrow:
         try:

@@ -1,11 +1,8 @@
-"""SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677), both sides, without I/O, clock or randomness.
+"""SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677) with SASLprep (RFC 4013). No I/O, clock or randomness.
 
-Each side is used for one login, its methods in the order in which they stand. Nonces are arguments, random and new
-each time, such as `secrets.token_urlsafe(24)`.
-
-Invariants: the password never leaves the client. A user who is not there is answered like one whose password is wrong,
-at the same cost: the salt is derived from a secret of the cluster, so it is the same each time. A side that can bind to
-its TLS connection never goes without because somebody in between took the offer away.
+Use each object for one login, call its methods in order, and pass a fresh random nonce. The password never leaves the
+client. An unknown user gets the same response as a wrong password, at the same cost, with a stable salt derived from a
+cluster secret. Downgrades of channel binding are detected.
 """
 
 from __future__ import annotations
@@ -94,11 +91,12 @@ class ScramClient:
         nonce, salt_text, count = _fields(text, "r", "s", "i")
         salt = _decoded(salt_text)
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
-            raise AuthenticationFailed("the server answered with another login's nonce, or added nothing to it")
+            raise AuthenticationFailed("the server's nonce does not extend the client's nonce")
         iterations = int(count) if re.fullmatch(r"[1-9][0-9]{0,8}", count) else 0
         if not MIN_SCRAM_ITERATIONS <= iterations <= MAX_SCRAM_ITERATIONS or not salt:
             raise AuthenticationFailed(
-                f"the server asks for {count[:20]} iterations, not {MIN_SCRAM_ITERATIONS} to {MAX_SCRAM_ITERATIONS}"
+                f"the server requested {count[:20]} iterations, expected {MIN_SCRAM_ITERATIONS} to "
+                f"{MAX_SCRAM_ITERATIONS}"
             )
         salted = _salted(self._password, salt, iterations)
         bound = _encoded(self._header.encode() + (self._binding.data if self._binding else b""))
@@ -113,7 +111,7 @@ class ScramClient:
         """Returns when the server has shown that it knows the user's credential."""
         (shown,) = _fields(_text(server_final), "v")
         if not self._server_signature or not hmac.compare_digest(_decoded(shown), self._server_signature):
-            raise AuthenticationFailed("the server could not show that it knows this user: it is not the real one")
+            raise AuthenticationFailed("the server's SCRAM signature is invalid; it may be an impostor")
 
 
 class ScramServer:
@@ -146,15 +144,15 @@ class ScramServer:
     def first(self, client_first: bytes) -> bytes:
         """The salt, in answer to the client's first message."""
         if self.user:
-            raise AuthenticationFailed("a login has one first message")
+            raise AuthenticationFailed("duplicate SCRAM client-first message")
         found = re.fullmatch(r"((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=([^,]+),r=([!-+\--~]+))", _text(client_first))
         if found is None:
-            raise AuthenticationFailed("this is not the first message of a SCRAM login")
+            raise AuthenticationFailed("invalid SCRAM client-first message")
         header, binding, bare, user, nonce = found.groups()
         self._check_binding(header, binding)
         if len(nonce) < _LEAST_NONCE:
             raise AuthenticationFailed(
-                f"the client's nonce has {len(nonce)} characters, at least {_LEAST_NONCE} are due"
+                f"the client's nonce has {len(nonce)} characters; at least {_LEAST_NONCE} are required"
             )
         self._header, self._bound = header.encode(), binding is not None
         self.user = _unescaped(user)
@@ -169,25 +167,23 @@ class ScramServer:
     def _check_binding(self, header: str, binding: str | None) -> None:
         if binding is None:
             if self._binding is not None and header.startswith("y"):
-                raise AuthenticationFailed(
-                    "the client was told that this server binds no login to TLS, which is not so"
-                )
+                raise AuthenticationFailed("channel binding downgrade detected: this server supports it")
         elif self._binding is None or binding != self._binding.name:
             offered = self._binding.name if self._binding else "none"
-            raise AuthenticationFailed(f"channel binding {binding[:50]} is not known here; offered is {offered}")
+            raise AuthenticationFailed(f"channel binding {binding[:50]} is not supported; available: {offered}")
 
     def final(self, client_final: bytes) -> bytes:
         """The server's own proof, for the client; `user` has logged in when this returns."""
         present, self._present = self._present, None
         if present is None:
-            raise AuthenticationFailed("the login has not begun, or is over")
+            raise AuthenticationFailed("no login is in progress")
         text = _text(client_final)
         bound, nonce, proof_text = _fields(text, "c", "r", "p")
         data = self._binding.data if self._binding and self._bound else b""
         if not hmac.compare_digest(_decoded(bound), self._header + data):
-            raise AuthenticationFailed("the login was made for another TLS connection: somebody may stand in between")
+            raise AuthenticationFailed("channel binding mismatch: the TLS connection may be intercepted")
         if not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
-            raise AuthenticationFailed("the nonce is not the one of this login")
+            raise AuthenticationFailed("the nonce does not match this login")
         signed = f"{self._signed},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)
         signature = _mac(present.stored_key, signed)
@@ -225,35 +221,35 @@ def _decoded(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
-        raise AuthenticationFailed("a SCRAM message holds what is not base64") from None
+        raise AuthenticationFailed("invalid base64 in a SCRAM message") from None
 
 
 def _text(message: bytes) -> str:
     if len(message) > MAX_MESSAGE:
-        raise AuthenticationFailed(f"a SCRAM message has at most {MAX_MESSAGE} bytes, this one has {len(message)}")
+        raise AuthenticationFailed(f"a SCRAM message can have at most {MAX_MESSAGE} bytes, not {len(message)}")
     try:
         return message.decode()
     except UnicodeDecodeError:
-        raise AuthenticationFailed("a SCRAM message is UTF-8 text") from None
+        raise AuthenticationFailed("a SCRAM message must be UTF-8") from None
 
 
 def _fields(text: str, *names: str) -> tuple[str, ...]:
     """The values of exactly these fields in this order: extensions are never sent by FlyQ and may be mandatory."""
     found = re.fullmatch(",".join(f"{name}=([^,]*)" for name in names), text)
     if found is None:
-        raise AuthenticationFailed("this is not a SCRAM message with the fields " + ", ".join(names))
+        raise AuthenticationFailed("expected a SCRAM message with the fields " + ", ".join(names))
     return found.groups()
 
 
 def _unescaped(name: str) -> str:
     if re.search(r"=(?!2C|3D)", name):
-        raise AuthenticationFailed("an equals sign in a user name is written =3D")
+        raise AuthenticationFailed("an equals sign in a user name must be written =3D")
     return name.replace("=2C", ",").replace("=3D", "=")
 
 
 def _checked_nonce(nonce: str) -> str:
     if len(nonce) < _LEAST_NONCE or not _NONCE.match(nonce):
-        raise ValueError(f"a nonce has at least {_LEAST_NONCE} printable ASCII characters and no comma")
+        raise ValueError(f"a nonce must have at least {_LEAST_NONCE} printable ASCII characters and no comma")
     return nonce
 
 
@@ -263,12 +259,12 @@ def saslprep(text: str) -> str:
     mapped = "".join(" " if tables.in_table_c12(c) else c for c in text if not tables.in_table_b1(c))
     prepared = unicodedata.ucd_3_2_0.normalize("NFKC", mapped)
     if not prepared:
-        raise UsageError("a password has at least one character")
+        raise UsageError("the password must not be empty")
     if any(forbids(c) for c in prepared for forbids in _FORBIDDEN):
-        raise UsageError("the password holds a control character, or one that Unicode 3.2 does not know")
+        raise UsageError("the password contains a control character or one not defined in Unicode 3.2")
     if any(tables.in_table_d1(c) for c in prepared) and (
         any(tables.in_table_d2(c) for c in prepared)
         or not (tables.in_table_d1(prepared[0]) and tables.in_table_d1(prepared[-1]))
     ):
-        raise UsageError("the password mixes directions of writing")
+        raise UsageError("the password mixes right-to-left and left-to-right text")
     return prepared

@@ -1,7 +1,4 @@
-"""API tokens: `flyq_ID_SECRET`. The cluster keeps the hash of the secret; the text is seen once, by who made it.
-
-The secret is 32 random bytes, so one SHA-256 is as good as any slower hash.
-"""
+"""API tokens, `flyq_ID_SECRET`. Only the secret's SHA-256 is stored; 32 random bytes need no slower hash."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from flyq.model.security import SecurityView, Token
 ID_BYTES = 8
 SECRET_BYTES = 32
 _TOKEN = re.compile(r"flyq_([0-9a-f]{16})_([A-Za-z0-9_-]{43})")
-_REFUSED = "the token is not known, or not valid any more"
+_REFUSED = "the token is unknown or no longer valid"
 
 
 def token_text(token_id: str, secret: bytes) -> str:
@@ -33,7 +30,7 @@ def check_token(view: SecurityView, text: str, now_ms: int) -> Token:
     """The token that `text` is. `now_ms`: wall clock. Raises `AuthenticationFailed`, without saying why."""
     found = _TOKEN.fullmatch(text)
     if found is None:
-        raise AuthenticationFailed("this is not a token of FlyQ: flyq_ID_SECRET")
+        raise AuthenticationFailed("malformed token; expected flyq_ID_SECRET")
     token = view.token(found[1])
     shown = secret_hash(base64.urlsafe_b64decode(found[2] + "="))
     right = hmac.compare_digest(shown, token.hash if token is not None else bytes(32))

@@ -1,5 +1,6 @@
-"""A user and what is kept of his password as one line of text, in the form that PostgreSQL has for it:
-`NAME:SCRAM-SHA-256$ITERATIONS:SALT$STOREDKEY:SERVERKEY`, the last three in base64. Nobody can log in with it.
+"""Password verifiers in PostgreSQL's format: `NAME:SCRAM-SHA-256$ITERATIONS:SALT$STOREDKEY:SERVERKEY`.
+
+The last three fields are base64. A verifier cannot be used to log in.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ def read_verifier(text: str) -> tuple[str, ScramCredential]:
     found = _LINE.fullmatch(text)
     try:
         if found is None or not MIN_SCRAM_ITERATIONS <= int(found[2]) <= MAX_SCRAM_ITERATIONS:
-            raise ValueError("it has another form")
+            raise ValueError("invalid format")
         salt, stored, server = (base64.b64decode(part, validate=True) for part in found.groups()[2:])
         if not 8 <= len(salt) <= 64 or len(stored) != 32 or len(server) != 32:
-            raise ValueError("a part has the wrong length")
+            raise ValueError("a field has the wrong length")
     except ValueError as error:
-        raise ConfigError(f"this is no user with a SCRAM-SHA-256 verifier: {error}") from None
+        raise ConfigError(f"expected a user name and SCRAM-SHA-256 verifier: {error}") from None
     return check_user_name(found[1]), ScramCredential(salt, int(found[2]), stored, server)

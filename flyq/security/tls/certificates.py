@@ -1,7 +1,6 @@
-"""Certificates of a cluster: one authority, and one certificate for each broker, that names its node id (RF15).
+"""Create and check a cluster's CA and broker certificates (RF15). PEM bytes and times are arguments.
 
-Only who makes or looks into certificates imports this: the library takes 8 MiB, which a single broker does without.
-Nothing here reads a clock or a file; PEM bytes and times are arguments and results.
+Import this module only when needed: `cryptography` takes 8 MiB, which a standalone broker can avoid.
 """
 
 from __future__ import annotations
@@ -56,14 +55,14 @@ def issue_node(authority: KeyPair, identity: Identity, now: datetime.datetime, h
     named."""
     _check_cluster_id(identity.cluster_id)
     if parse_identity(str(identity)) != identity:
-        raise ConfigError(f"a node id is a number from 0 to {MAX_NODE_ID}, not {identity.node_id}")
+        raise ConfigError(f"a node id must be from 0 to {MAX_NODE_ID}, not {identity.node_id}")
     try:
         issuer = x509.load_pem_x509_certificate(authority.certificate)
         signer = serialization.load_pem_private_key(authority.key, None)
     except (ValueError, TypeError) as error:
-        raise ConfigError(f"the authority's certificate or key is not PEM that can be read: {error}") from error
+        raise ConfigError(f"the CA certificate or key is not valid PEM: {error}") from error
     if not isinstance(signer, ec.EllipticCurvePrivateKey) or signer.public_key() != issuer.public_key():
-        raise ConfigError("the authority's key does not belong to its certificate")
+        raise ConfigError("the CA key does not match its certificate")
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"node-{identity.node_id}")])
     builder = _builder(name, issuer.subject, key.public_key(), now, NODE_DAYS)
@@ -92,16 +91,16 @@ def check_certificate(certificate: bytes, identity: Identity, now: datetime.date
     except _MALFORMED as error:
         raise ConfigError(f"the certificate cannot be read: {error}") from error
     if not uris:
-        raise ConfigError(f"the certificate names no broker; reissue it with the subjectAltName URI:{identity}")
+        raise ConfigError(f"the certificate has no broker URI SAN; reissue it with the subjectAltName URI:{identity}")
     if [parse_identity(uri) for uri in uris] != [identity]:
         raise ConfigError(f"the certificate is for {', '.join(uris)[:200]}, this broker is {identity}")
     if now < found.not_valid_before_utc:
         raise ConfigError(
-            f"the certificate is not valid before {found.not_valid_before_utc:%Y-%m-%d %H:%M} UTC, and the clock says "
+            f"the certificate is not valid before {found.not_valid_before_utc:%Y-%m-%d %H:%M} UTC; the current time is "
             f"{now:%Y-%m-%d %H:%M}"
         )
     if now >= found.not_valid_after_utc:
-        raise ConfigError(f"the certificate expired on {found.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; make a new one")
+        raise ConfigError(f"the certificate expired on {found.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; renew it")
     return found.not_valid_after_utc - now
 
 
@@ -135,8 +134,8 @@ def _name(host: str) -> x509.GeneralName:
 def _check_cluster_id(cluster_id: str) -> None:
     if not _CLUSTER_ID.fullmatch(cluster_id) or len(cluster_id) > MAX_CLUSTER_ID:
         raise ConfigError(
-            f"a cluster id has 1 to {MAX_CLUSTER_ID} letters, digits, dots, tildes, dashes and underscores, "
-            f"not {cluster_id!r}"
+            f"a cluster id must have 1 to {MAX_CLUSTER_ID} letters, digits, dots, tildes, dashes and underscores, not "
+            f"{cluster_id!r}"
         )
 
 

@@ -1,7 +1,6 @@
-"""Whom a broker's certificate names (RF15): the URI `flyq://<cluster id>/node/<node id>` among its alternative names.
+"""A broker's identity: the URI SAN `flyq://<cluster id>/node/<node id>` in its certificate (RF15).
 
-So a certificate of another cluster, or of another broker, is told apart even when one authority signed both. Addresses
-are no part of an identity: a broker may move.
+It distinguishes clusters and brokers that share a CA. It contains no address, so a broker can move.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Mutual TLS between brokers (RF15): contexts for both ends, and the identity that the other end has shown."""
+"""TLS contexts and peer identities for mutual TLS between brokers (RF15)."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def _context(protocol: int, files: PeerTlsFiles) -> ssl.SSLContext:
     try:
         context.load_verify_locations(cafile=files.authority)
     except (OSError, ssl.SSLError) as error:
-        raise ConfigError(f"{files.authority}: the authority's certificate cannot be read: {error}") from error
+        raise ConfigError(f"{files.authority}: the CA certificate cannot be read: {error}") from error
     try:
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")  # never prompt
     except (OSError, ssl.SSLError) as error:

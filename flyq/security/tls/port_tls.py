@@ -1,5 +1,4 @@
-"""TLS between clients and brokers: contexts for both ends. 1.3 where both know it, 1.2 with forward secrecy at
-least."""
+"""TLS contexts and channel binding for the client port: TLS 1.3, or 1.2 with forward secrecy."""
 
 from __future__ import annotations
 
@@ -118,7 +117,7 @@ def _load_authority(context: ssl.SSLContext, path: str) -> None:
     try:
         context.load_verify_locations(cafile=path)
     except (OSError, ValueError) as error:
-        raise ConfigError(f"{path}: the authority's certificate cannot be read: {error}") from error
+        raise ConfigError(f"{path}: the CA certificate cannot be read: {error}") from error
 
 
 def endpoint_binding(certificate: bytes) -> ChannelBinding:

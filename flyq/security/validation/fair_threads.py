@@ -1,7 +1,4 @@
-"""Threads that several owners of work share: each owner's work stands in a line of its own, and the lines take turns.
-
-No owner ever has all threads, so one whose work is slow leaves room for the others.
-"""
+"""A thread pool that serves per-owner queues in round-robin order. No owner can occupy all threads."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Validators that are not FlyQ's own run in helper processes, with limits that hold: one that takes too long is killed,
-one that needs too much memory fails, one that crashes takes nobody with it. In each case the batch is rejected.
-"""
+"""Run third-party validators in worker processes. A timeout, memory overrun or crash rejects only the batch."""
 
 from __future__ import annotations
 
@@ -65,7 +63,7 @@ class Isolation:
             raise _failed(rules, f"took longer than {self._settings.timeout_ms} ms") from None
         except (OSError, EOFError, msgspec.MsgspecError) as error:
             self._end(helper)
-            raise _failed(rules, f"ended without an answer ({type(error).__name__})") from None
+            raise _failed(rules, f"exited without a result ({type(error).__name__})") from None
         except BaseException:
             self._end(helper)
             raise

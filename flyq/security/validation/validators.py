@@ -1,11 +1,7 @@
-"""Request validators: a topic names a chain of them, and every batch produced to it must pass all.
+"""Validator chains that every batch produced to a topic must pass. A missing or failing rule rejects the batch.
 
-A rule is written `NAME` or `NAME:ARGUMENT`. The rules here read records and cost little. Others run code or patterns
-that are not FlyQ's own: JSON Schemas, Python files of the operator, plug-ins (entry points in the group
-`flyq.validator`); a chain with one of them runs in a process of its own, see `isolation`. Chains never run on the event
-loop.
-
-Invariant: a chain fails closed. A rule that is gone, or that breaks, rejects the batch.
+A rule is `NAME` or `NAME:ARGUMENT`. Chains never run on the event loop. Those with JSON Schemas, Python files or
+plugins (entry point group `flyq.validator`) run in a worker process; see `isolation`.
 """
 
 from __future__ import annotations
@@ -120,7 +116,7 @@ def limit_records(size: str) -> Validator:
 def _plain(name: str, validator: Validator) -> Find:
     def make(argument: str) -> Validator:
         if argument:
-            raise InvalidConfig(f"{name} takes no argument, {argument[:100]!r} is none")
+            raise InvalidConfig(f"{name} takes no argument, got {argument[:100]!r}")
         return validator
 
     return make
@@ -157,7 +153,7 @@ def check_validator_names(validators: str) -> None:
         name, _, argument = rule.partition(":")
         if name in FILES:
             if not _FILE_NAME.match(argument):
-                raise InvalidConfig(f"{name} needs the name of a file without its ending, like {name}:orders")
+                raise InvalidConfig(f"{name} needs a file name without its extension, like {name}:orders")
             if name == JSON_SCHEMA and find_spec("jsonschema_rs") is None:
                 raise InvalidConfig("json-schema needs a library on every broker: pip install 'flyq[schema]'")
         elif name in RULES:

@@ -1,8 +1,7 @@
-"""The process in which validators run that are not FlyQ's own: files of the operator and plug-ins. `isolation` asks it.
+"""The worker process that runs third-party validators for `isolation`. Files are reloaded when they change.
 
-`python:NAME` is a function `validate(topic, record)` in NAME.py: whatever it raises rejects the batch, with its words.
-`json-schema:NAME` holds values against NAME.json; records without a value pass, they delete a key. Files are read again
-when they change. A schema can refer to nothing outside of itself.
+`python:NAME` calls `validate(topic, record)` in NAME.py; any exception rejects the batch with its message.
+`json-schema:NAME` checks values, except tombstones, against NAME.json, which cannot have external references.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ class Library:
 
     def _file(self, rule: str, file: str, load: Callable[[str, str, bytes], Validator]) -> Validator:
         if not self._folder:
-            raise InvalidConfig("this broker has no validation.folder")
+            raise InvalidConfig("validation.folder is not set on this broker")
         path = f"{self._folder}/{file}"
         try:
             version = self._fs.file_times(path).modified_ms, self._fs.file_size(path)
@@ -98,7 +97,7 @@ def _function(rule: str, path: str, content: bytes) -> Validator:
                 raise
             except Exception as error:
                 raise rejected(
-                    rule, topic, record.offset, f"is refused: {str(error) or type(error).__name__}"
+                    rule, topic, record.offset, f"is rejected: {str(error) or type(error).__name__}"
                 ) from None
 
     return check
@@ -108,14 +107,14 @@ def _schema(rule: str, path: str, content: bytes) -> Validator:
     import jsonschema_rs
 
     def nothing_else(uri: str) -> Any:
-        raise ValueError(f"{uri} is outside of the schema")
+        raise ValueError(f"external schema reference {uri} is not allowed")
 
     try:
         schema = jsonschema_rs.validator_for(json.loads(content), retriever=nothing_else, mask="the value")
     except ValueError as error:  # also the library's own
         pointer = "".join(f"/{part}" for part in getattr(error, "instance_path", ()))
         location = f" (at {pointer})" if pointer else ""
-        raise InvalidConfig(f"{path} is no JSON Schema: {str(error).splitlines()[0]}{location}") from None
+        raise InvalidConfig(f"{path} is not a valid JSON Schema: {str(error).splitlines()[0]}{location}") from None
 
     def check(topic: str, batch: ProducedBatch) -> None:
         for record in batch.records:
@@ -124,10 +123,12 @@ def _schema(rule: str, path: str, content: bytes) -> Validator:
             try:
                 found = next(schema.iter_errors(msgspec.json.decode(record.value)), None)
             except msgspec.DecodeError:
-                raise rejected(rule, topic, record.offset, "is no JSON") from None
+                raise rejected(rule, topic, record.offset, "is not valid JSON") from None
             if found is not None:
                 where = "/".join(map(str, ["", *found.instance_path])) or "/"
-                raise rejected(rule, topic, record.offset, f"does not fit at {where}: {found.message}"[:1000])
+                raise rejected(
+                    rule, topic, record.offset, f"does not match the schema at {where}: {found.message}"[:1000]
+                )
 
     return check
 

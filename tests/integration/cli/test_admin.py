@@ -170,7 +170,7 @@ def test_cluster(flyq: Flyq, topic: str, address: str) -> None:
         (["topics", "create", "x", "-c", "segment.byte=1"], "did you mean 'segment.bytes'?"),
         (["topics", "create", "x", "-p", "0"], "is not in the range"),
         (["topics", "create", "x", "-r", "3"], "replication"),
-        (["topics", "create", "a/b"], "holds '/'"),
+        (["topics", "create", "a/b"], "contains '/'"),
         (["topics", "alter", "x"], "nothing is to be changed"),
     ],
 )

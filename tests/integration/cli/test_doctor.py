@@ -108,7 +108,7 @@ def test_a_port_that_is_silent(flyq: Flyq) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as server:
         where = f"127.0.0.1:{server.getsockname()[1]}"
         [row] = found_by(flyq, "-b", where, "--timeout", "300ms", codes=(5,))
-    assert "no answer within 0.3 s" in row["seen"]
+    assert "no response within 0.3 s" in row["seen"]
 
 
 def test_a_bundle(flyq: Flyq, topic: str, tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ def test_it_is_not_changed(flyq: Flyq, grouped: str, command: str) -> None:
     for how in ("--dry-run", "-y"):
         named = flyq("admin", *command.split(), OWN, how)
         assert (named.code, named.out) == (1, b""), how
-        assert f"topic {OWN} is FlyQ's own and cannot be changed" in named.err
+        assert f"topic {OWN} is internal and cannot be changed" in named.err
     fitting = flyq("admin", *command.split(), "-r", f"{OWN}|{grouped}", "--dry-run")
     assert OWN not in fitting.out.decode() + fitting.err
     alone = flyq("admin", *command.split(), "-r", OWN, "--dry-run")
@@ -63,4 +63,4 @@ def test_its_records_are_not_deleted(flyq: Flyq, grouped: str) -> None:
     for how in ("--dry-run", "-y"):
         done = flyq("admin", "partitions", "delete-records", OWN, "-o", "end", how)
         assert (done.code, done.out) == (1, b"")
-        assert "FlyQ's own" in done.err
+        assert "is internal" in done.err

@@ -152,7 +152,7 @@ def test_an_input_file(flyq: Flyq, topic: str, tmp_path: Path) -> None:
         (["consume", "{topic}", "-p", "99", "-e"], b"", 4, "has the partitions 0 to 2, not 99"),
         (["produce", "{topic}", "-K", ":"], b"a:1\nno delimiter\n", 3, "line 2 has no key delimiter"),
         (["produce", "{topic}", "-f", "json"], b'{"value": 1}\n', 2, "line 1 value must be text"),
-        (["produce", "a/b", "--create-topic"], b"x", 2, "holds '/'"),
+        (["produce", "a/b", "--create-topic"], b"x", 2, "contains '/'"),
     ],
 )
 def test_mistakes(flyq: Flyq, topic: str, arguments: list[str], stdin: bytes, code: int, told: str) -> None:

@@ -145,10 +145,10 @@ async def the_command_finds_the_same(
         rows, found, beside = await page_and_command(browser, output, query, count)
         assert (len(rows), found, beside) == (count, rows, ""), query
     rows, found, beside = await page_and_command(browser, output, "value=number%22: 7}", 1)
-    assert (rows < found, "cannot look into values" in beside) == (True, True)
+    assert (rows < found, "cannot filter by value" in beside) == (True, True)
     await (await cluster.client()).admin.delete_records({TopicPartition("orders", 0): 19})
     rows, found, beside = await page_and_command(browser, output, "show=offset&from=18", 6)
-    assert (rows - found, "are left out" in beside) == ({"0:19"}, True)
+    assert (rows - found, "are omitted" in beside) == ({"0:19"}, True)
     rows, found, beside = await page_and_command(browser, output, "show=offset&from=18&partition=0", 1)
     assert (found, beside) == (rows, "")
 

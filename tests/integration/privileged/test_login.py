@@ -33,6 +33,6 @@ async def test_a_person_logs_in_and_sees_the_dashboard(tmp_path: Path) -> None:
             await log_in(browser, "wrong")
             await browser.until("/is wrong/.test(document.querySelector('[role=alert]')?.innerText)")
             await log_in(browser, secure.admin_login.password)
-            await browser.until("document.querySelector('main')?.innerText.includes('broker 1 leads the metadata')")
+            await browser.until("document.querySelector('main')?.innerText.includes('broker 1 is the controller')")
     finally:
         await secure.broker.stop()

@@ -97,7 +97,7 @@ async def test_files_that_do_not_fit_change_nothing(secure: Any, caplog: pytest.
 
 
 async def test_who_speaks_no_tls_is_told(secure: Any) -> None:
-    with pytest.raises(BrokerUnreachable, match="does it speak TLS"):
+    with pytest.raises(BrokerUnreachable, match="it may require TLS"):
         async with secure.connect(Login(), ssl=None):
             pass
     assert secure.broker._tls.current.context.minimum_version == ssl.TLSVersion.TLSv1_2

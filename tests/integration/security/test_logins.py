@@ -70,7 +70,7 @@ def zero_proof(final: bytes) -> bytes:
     [
         (cut_proof, "the user name or the password is wrong"),
         (no_proof, "the user name or the password is wrong"),
-        (other_nonce, "the nonce is not the one of this login"),
+        (other_nonce, "the nonce does not match this login"),
         (zero_proof, "the user name or the password is wrong"),
     ],
 )
@@ -105,7 +105,7 @@ async def test_who_is_in_between_cannot_pass_a_login_on(secure: Any) -> None:
     own = endpoint_binding(connection.certificate)
     client = ScramClient("admin", secure.admin_login.password, NONCE, ChannelBinding(own.name, b"x" * len(own.data)))
     final = client.final(await say(connection, client.first()))
-    assert "somebody may stand in between" in await refused(connection, final)
+    assert "channel binding mismatch" in await refused(connection, final)
 
 
 async def test_a_login_cannot_be_talked_down(secure: Any) -> None:
@@ -113,7 +113,7 @@ async def test_a_login_cannot_be_talked_down(secure: Any) -> None:
     password = secure.admin_login.password
     connection = await secure.open()
     first = ScramClient("admin", password, NONCE).first()
-    assert "binds no login" in await refused(connection, first.replace(b"n,,", b"y,,", 1), SCRAM)
+    assert "channel binding downgrade" in await refused(connection, first.replace(b"n,,", b"y,,", 1), SCRAM)
     for mechanism, data in ((SCRAM_PLUS, first), ("PLAIN", b"\0admin\0secret"), ("", b"")):
         assert "offered: SCRAM-SHA-256-PLUS" in await refused(await secure.open(), data, mechanism)
     begun, _, _ = await begin(secure)
@@ -124,7 +124,7 @@ async def test_whoever_guesses_has_to_wait(secure: Any) -> None:
     for _ in range(5):
         with pytest.raises(AuthenticationFailed):
             await secure.open(Login("admin", "wrong"))
-    with pytest.raises(BrokerBusy, match="too many logins"):
+    with pytest.raises(BrokerBusy, match="too many failed logins"):
         await secure.open(secure.admin_login)
 
 

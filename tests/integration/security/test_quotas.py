@@ -71,19 +71,19 @@ async def test_numbers_of_things(secure: Any) -> None:
     login = await limited(secure, partitions=5, groups=1)
     async with secure.connect(login) as client:
         await client.admin.create_topics({"a": {"num_partitions": 3}})
-        with pytest.raises(QuotaExceeded, match="5 new partitions an hour"):
+        with pytest.raises(QuotaExceeded, match="5 new partitions per hour"):
             await client.admin.create_topics({"b": {"num_partitions": 3}})
 
 
 async def test_connections_and_producer_ids(secure: Any) -> None:
     login = await limited(secure, connections=3, producer_ids=1)
     kept = [await secure.open(login) for _ in range(3)]
-    with pytest.raises(QuotaExceeded, match="3 connections to a broker"):
+    with pytest.raises(QuotaExceeded, match="3 connections per broker"):
         await secure.open(login)
     request = InitProducerIdRequest()
     async with asyncio.timeout(10):
         await kept[0].start_call(apis.INIT_PRODUCER_ID, request)
-        with pytest.raises(QuotaExceeded, match="1 producer ids an hour"):
+        with pytest.raises(QuotaExceeded, match="1 producer ids per hour"):
             await kept[1].start_call(apis.INIT_PRODUCER_ID, request)
     for connection in kept:
         connection.abort()

@@ -54,7 +54,7 @@ def test_a_login_that_was_begun_with_the_old_password_comes_to_nothing() -> None
     rig = Rig()
     peer, final = rig.begin("pencil")
     rig.new_password()
-    with pytest.raises(AuthenticationFailed, match="another password a moment ago"):
+    with pytest.raises(AuthenticationFailed, match="password changed during login"):
         rig.say(peer, final)
     assert peer.session is None
 

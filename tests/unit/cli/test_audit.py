@@ -56,10 +56,10 @@ def test_verify(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file.write_text("".join(lines).replace("User:bob read", "User:eve read"))
     capsys.readouterr()
     assert run(["admin", "audit", "verify", str(folder)]) == 10
-    assert "line 3: what stands before line 3 was changed" in capsys.readouterr().out
+    assert "line 3: the content before line 3 was changed" in capsys.readouterr().out
     file.write_text("")
     assert run(["admin", "audit", "verify", str(folder)]) == 10
-    assert f"{folder}/audit, line 0: there is no line" in capsys.readouterr().out
+    assert f"{folder}/audit, line 0: the log is empty" in capsys.readouterr().out
 
 
 def test_a_folder_without_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

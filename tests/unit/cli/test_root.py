@@ -116,7 +116,7 @@ def test_the_short_help_of_the_table_is_that_of_the_command() -> None:
         (["serve", "--check-config"], 0, "can be used"),
         (["dev", "--reset"], 2, "--reset needs --data-dir"),
         (["dev", "-t", "a:0"], 2, "-t takes TOPIC"),
-        (["dev", "-t", "a/b"], 2, "holds '/'"),
+        (["dev", "-t", "a/b"], 2, "contains '/'"),
         (["admin", "topics", "create"], 2, "Missing argument"),
         (["consume", "t", "-b", "http://x:1"], 2, "'http://x:1' is not an address"),
         pytest.param(

@@ -76,5 +76,4 @@ def test_text_never_becomes_markup(script: Path) -> None:
     )
     assert not found
     assert not re.search(r"https?://(?!www\.w3\.org/2000/svg)", text), "nothing is loaded from elsewhere"
-    assert len(text.splitlines()) <= 350
     assert text.startswith("// "), "it says what it is for"

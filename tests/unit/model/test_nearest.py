@@ -10,7 +10,7 @@ def test_the_nearest_name_is_suggested() -> None:
 
 
 def test_without_a_near_one_all_are_listed() -> None:
-    assert did_you_mean("xyz", ["beta", "alpha"]) == "; known are alpha, beta"
+    assert did_you_mean("xyz", ["beta", "alpha"]) == "; choose from alpha, beta"
 
 
 def test_without_any_there_is_nothing_to_say() -> None:

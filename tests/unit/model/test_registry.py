@@ -67,5 +67,5 @@ def test_an_unknown_name_suggests_the_nearest(installed: Points) -> None:
 def test_a_name_is_taken_once() -> None:
     registry: Registry[object] = Registry("retention")
     registry.register("a", object())
-    with pytest.raises(ValueError, match="registered already"):
+    with pytest.raises(ValueError, match="already registered"):
         registry.register("a", object())

@@ -45,7 +45,7 @@ def test_values_become_canonical() -> None:
     ("key", "value", "told"),
     [
         ("retention.m", "1", "did you mean 'retention.ms'?"),
-        ("xyzzy", "1", "there is no topic configuration 'xyzzy'; known are"),
+        ("xyzzy", "1", "there is no topic configuration 'xyzzy'; choose from"),
         ("segment.bytes", "1", "segment.bytes=1: must be from 4096 to 1073741824, not 1"),
         ("segment.bytes", "2GiB", "must be from 4096"),
         ("segment.ms", "0", "must be from 1"),
@@ -55,10 +55,10 @@ def test_values_become_canonical() -> None:
         ("cleanup.policy", "compress", "must be one of"),
         ("min.insync.replicas", "0", "must be from 1 to 5"),
         ("flush.messages", "ten", "flush.messages=ten"),
-        ("index.strategy", "a b", "is not a strategy's name"),
-        ("index.strategy", "", "is not a strategy's name"),
-        ("validators", "ok,a/b", "is no validator"),
-        ("validators", "a:b c", "is no validator"),
+        ("index.strategy", "a b", "is not a valid strategy name"),
+        ("index.strategy", "", "is not a valid strategy name"),
+        ("validators", "ok,a/b", "is not a validator"),
+        ("validators", "a:b c", "is not a validator"),
         ("max.message.bytes", "65MiB", f"must be from 1024 to {MAX_BATCH_BYTES}, not 68157440"),
     ],
 )

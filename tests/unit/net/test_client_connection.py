@@ -56,8 +56,8 @@ async def test_nobody_there() -> None:
 
 @pytest.mark.parametrize(
     ("answer", "message"),
-    [(b"HTTP/1.1 404 Not Found\r\n\r\n", "404"), (b"SSH-2.0-OpenSSH_9\r\n", "does not speak HTTP"),
-     (OPEN + b"surprise", "without being asked"), (b"HTTP/1.1 200 " + b"x" * 10_000, "does not speak HTTP")],
+    [(b"HTTP/1.1 404 Not Found\r\n\r\n", "404"), (b"SSH-2.0-OpenSSH_9\r\n", "response is not HTTP"),
+     (OPEN + b"surprise", "unsolicited frames"), (b"HTTP/1.1 200 " + b"x" * 10_000, "response is not HTTP")],
 )  # fmt: skip
 async def test_somebody_else_there(answer: bytes, message: str) -> None:
     async with server(answer) as port:
@@ -75,13 +75,13 @@ async def test_a_broker_that_cannot_take_clients_yet_is_asked_again() -> None:
 
 async def test_a_silent_server_is_unreachable() -> None:
     async with server(b"", []) as port:
-        with pytest.raises(BrokerUnreachable, match=r"no answer within 0\.05 s"):
+        with pytest.raises(BrokerUnreachable, match=r"no response within 0\.05 s"):
             await ClientConnection.open("127.0.0.1", port, timeout=0.05)
 
 
 async def test_a_server_that_hangs_up_is_unreachable() -> None:
     async with server(b"") as port:
-        with pytest.raises(BrokerUnreachable, match="closed by the other side"):
+        with pytest.raises(BrokerUnreachable, match="closed by the broker"):
             await ClientConnection.open("127.0.0.1", port)
 
 
@@ -91,7 +91,7 @@ async def test_a_server_that_hangs_up_during_the_handshake_is_named_with_the_rea
         writer.close()
 
     async with await asyncio.start_server(take_the_hello, "127.0.0.1", 0) as listener:
-        with pytest.raises(BrokerUnreachable, match="closed by the other side in the middle of the TLS handshake"):
+        with pytest.raises(BrokerUnreachable, match="closed by the broker during the TLS handshake"):
             await ClientConnection.open(
                 "127.0.0.1", listener.sockets[0].getsockname()[1], ssl=ssl.create_default_context()
             )
@@ -128,7 +128,7 @@ async def test_a_call_without_an_answer_times_out_and_its_late_answer_is_ignored
 async def test_garbage_from_the_server_ends_the_connection(garbage: bytes) -> None:
     async with server(OPEN, [GREETING, garbage]) as port:
         client = await ClientConnection.open("127.0.0.1", port)
-        with pytest.raises(ConnectionLost, match="broke"):
+        with pytest.raises(ConnectionLost, match="failed"):
             await client.start_call(apis.METADATA, MetadataRequest())
 
 
@@ -180,5 +180,5 @@ async def test_only_an_unanswered_heartbeat_closes_the_connection() -> None:
         pending = connection.start_call(apis.METADATA, MetadataRequest())
         assert not pending.done()
         connection._beat()
-        with pytest.raises(ConnectionLost, match="nothing came"):
+        with pytest.raises(ConnectionLost, match="nothing was received"):
             await pending

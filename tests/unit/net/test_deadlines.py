@@ -39,7 +39,7 @@ def test_the_first_frame() -> None:
 def test_a_frame_may_pause_for_the_patience_and_take_the_frame_timeout(deadlines: Deadlines) -> None:
     deadlines.frame_began = 100.0
     assert broken(deadlines, 100 + PATIENCE) is None
-    assert "does not come" in broken(deadlines, 101 + PATIENCE).message
+    assert "the rest of a frame" in broken(deadlines, 101 + PATIENCE).message
     assert broken(deadlines, 101 + PATIENCE, is_read=False) is None, "who is not read cannot send"
     end = 100 + limits.FRAME_TIMEOUT_MS / 1000
     assert broken(deadlines, end, last_received=end) is None

@@ -109,7 +109,7 @@ async def test_what_cannot_be_held_is_refused_and_the_socket_rests(monkeypatch: 
         await produce(client, 100 * KIB)
         calls = [produce(client, 10) for _ in range(5)]
         for call in calls:
-            with pytest.raises(BrokerBusy, match="ask again in"):
+            with pytest.raises(BrokerBusy, match="retry in"):
                 await call
         assert client.throttled_until > began + 60
         assert broker.served.count("produce") == 1

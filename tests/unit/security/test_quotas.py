@@ -108,7 +108,7 @@ def test_what_is_counted_by_number_is_refused() -> None:
     quotas, _ = made({"User:batch": {"partitions": 10}})
     quotas.check(BATCH, "partitions", 10, 0.0)
     quotas.took(BATCH, "partitions", 8, 0.0)
-    with pytest.raises(QuotaExceeded, match="User:batch may have 10 new partitions an hour"):
+    with pytest.raises(QuotaExceeded, match="User:batch is limited to 10 new partitions per hour"):
         quotas.check(BATCH, "partitions", 3, 0.0)
     quotas.check(BATCH, "partitions", 2, 0.0)
     quotas.check(BATCH, "partitions", 3, HOUR / 10)

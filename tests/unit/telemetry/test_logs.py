@@ -62,5 +62,5 @@ def test_levels_and_lengths() -> None:
     assert stream.getvalue() == ""
     assert len(escape("x" * 100_000)) < MAX_LINE + 100
     for wrong in (("loud", "text"), ("info", "xml")):
-        with pytest.raises(ValueError, match="not known"):
+        with pytest.raises(ValueError, match="unknown log"):
             setup_logging(*wrong)

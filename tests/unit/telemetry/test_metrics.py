@@ -60,7 +60,7 @@ def test_label_sets_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_name_is_taken_once() -> None:
     metrics = Metrics()
     metrics.counter("a", "A")
-    with pytest.raises(ValueError, match="a exists"):
+    with pytest.raises(ValueError, match="a already exists"):
         metrics.histogram("a", "A")
 
 

@@ -1,4 +1,4 @@
-// What happened lately, on all brokers.
+// Recent events on all brokers.
 import { h, put } from "../dom.js";
 import { eventLine } from "../events.js";
 import { many } from "../format.js";
@@ -6,7 +6,7 @@ import { many } from "../format.js";
 const FILTERS = [["admin", "Changes"], ["leaders", "Leaders"], ["replicas", "Replicas"], ["topics", "Topics"], ["deletions", "Deletions"], ["brokers", "Brokers"], ["slow", "Slow requests"]];
 
 export default function activity(page) {
-  page.head("Activity", { sub: "Kept in memory by each broker since it started, the newest few hundred of each kind." });
+  page.head("Activity", { sub: "Each broker keeps the last few hundred events of each kind in memory until it restarts." });
   const number = h("span", { class: "found" });
   const search = h("input", { type: "search", class: "search", placeholder: "Search  ( / )", "aria-label": "Search activity", on: { input: () => show() } });
   const only = new Set();

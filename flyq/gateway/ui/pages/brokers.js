@@ -1,4 +1,4 @@
-// Each broker: what it holds and how its machine is; below, how they agree on the metadata.
+// Broker details and the Raft quorum.
 import { h, put } from "../dom.js";
 import { bytes, bytesPerSecond, clock, count, duration, many, micros } from "../format.js";
 import { History } from "../history.js";
@@ -8,12 +8,12 @@ import { Table } from "../table.js";
 
 const VOTERS = [
   { title: "Broker", of: (row) => row.broker_id, by: (row) => row.broker_id },
-  { title: "Role", of: (row) => row.raft.error ? ["bad", "does not answer"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role], draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text) },
+  { title: "Role", of: (row) => row.raft.error ? ["bad", "unreachable"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role], draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text) },
   { title: "Term", num: true, of: (row) => count(row.raft.term) },
   { title: "Committed", num: true, low: true, of: (row) => count(row.raft.commit) },
   { title: "Applied", num: true, of: (row) => count(row.raft.applied) },
-  { title: "On its disk", num: true, low: true, of: (row) => count(row.raft.durable) },
-  { title: "Votes", of: (row) => row.raft.error ? "–" : row.raft.writer_stalled ? "no: its disk stalls" : row.raft.full ? "yes" : "not yet: it catches up" },
+  { title: "Flushed", num: true, low: true, of: (row) => count(row.raft.durable) },
+  { title: "Voting", of: (row) => row.raft.error ? "–" : row.raft.writer_stalled ? "no: disk stalled" : row.raft.full ? "yes" : "no: catching up" },
 ];
 
 class Broker {
@@ -23,20 +23,20 @@ class Broker {
     this.state = h("span");
     this.why = h("div");
     this.facts = h("div");
-    this.plot = new Plot({ title: "Written", format: bytesPerSecond, base: 1024 });
+    this.plot = new Plot({ title: "Bytes in", format: bytesPerSecond, base: 1024 });
     this.node = h("section", { class: "panel" }, h("header", {}, this.title, this.state), this.why, this.plot.node, h("br"), this.facts);
   }
 
   set(row, controller) {
     const about = row.about.error ? null : row.about;
     const reasons = about ? about.reasons.map((reason) => reason.text) : [row.about.error.message];
-    put(this.state, !about ? state("bad", "does not answer") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : state("ok", "live"));
+    put(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : state("ok", "live"));
     put(this.why, reasons.map((text) => h("p", { class: "notice bad" }, text)));
     put(this.facts, facts([
       ["Address", `${row.host}:${row.port}`],
       row.rack && ["Rack", row.rack],
-      ["Metadata", row.broker_id === controller ? h("strong", {}, "leads") : "follows"],
-      ["Leads", `${count(row.leads)} of ${many(row.replicas, "replica")}`],
+      ["Role", row.broker_id === controller ? h("strong", {}, "controller") : "follower"],
+      ["Leaders", `${count(row.leads)} of ${many(row.replicas, "replica")}`],
       ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],
       ...(about ? [
         ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
@@ -57,7 +57,7 @@ export default async function brokers(page) {
   const panels = h("div", { class: "panels" });
   const voters = new Table({ label: "Raft", columns: VOTERS, key: (row) => row.broker_id });
   page.ends.push(() => voters.close());
-  page.node.append(panels, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Brokers agree on topics, leaders and settings by Raft. A majority must be there to change them."), voters.node);
+  page.node.append(panels, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of brokers."), voters.node);
   const made = new Map();
   const history = new History();
   const draw = () => { for (const broker of made.values()) broker.plot.set(history.points("received_bytes", broker.id)); };

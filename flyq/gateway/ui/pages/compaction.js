@@ -1,4 +1,4 @@
-// Compacted topics: what is dirty, what keeps it so, and what passes gave back, on every broker.
+// Compaction state of each replica.
 import { h, put, to } from "../dom.js";
 import { bytes, clock, count, many } from "../format.js";
 import { get } from "../live.js";
@@ -8,13 +8,13 @@ import { Table } from "../table.js";
 const KINDS = { running: "ok", queued: "ok", failed: "bad", due: "warn" };
 
 export default async function compaction(page) {
-  page.head("Compaction", { sub: "Topics with cleanup.policy=compact keep the newest record of each key. Each broker compacts its own copies." });
+  page.head("Compaction", { sub: "Topics with cleanup.policy=compact keep the newest record of each key. Each broker compacts its own replicas." });
   const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", on: { input: () => show() } });
   const number = h("span", { class: "found" });
   const brokers = new Map();
   const more = new Set();
   const table = new Table({
-    label: "Compaction", key: (row) => `${row.topic_id}:${row.partition}:${row.broker}`, empty: "No topic is compacted. flyq admin topics alter NAME -c cleanup.policy=compact makes one so.",
+    label: "Compaction", key: (row) => `${row.topic_id}:${row.partition}:${row.broker}`, empty: "No compacted topics. To enable compaction: flyq admin topics alter NAME -c cleanup.policy=compact",
     columns: [
       { title: "Partition", of: (row) => [row.topic, row.partition], draw: ([topic, partition]) => h("a", { href: to(["topics", topic]) }, `${topic}-${partition}`), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")} ${row.broker}` },
       { title: "Broker", num: true, of: (row) => row.broker, by: (row) => row.broker },
@@ -25,7 +25,7 @@ export default async function compaction(page) {
         return [bytes(dirty), h("span", { class: "bar" }, share)];
       }, by: (row) => row.dirty_bytes },
       { title: "Size", num: true, of: (row) => bytes(row.size), by: (row) => row.size },
-      { title: "Given back", num: true, of: (row) => bytes(row.reclaimed_bytes), by: (row) => row.reclaimed_bytes },
+      { title: "Reclaimed", num: true, of: (row) => bytes(row.reclaimed_bytes), by: (row) => row.reclaimed_bytes },
       { title: "Passes", num: true, low: true, of: (row) => count(row.passes) },
       { title: "Last pass", low: true, of: (row) => (row.last ? clock(row.last.ended_ms) : "–"), by: (row) => row.last?.ended_ms ?? 0 },
     ],
@@ -34,7 +34,7 @@ export default async function compaction(page) {
     const word = search.value.trim().toLowerCase();
     const all = [...brokers.values()].flat();
     const rows = all.filter((row) => row.topic.toLowerCase().includes(word)).sort((a, b) => a.topic.localeCompare(b.topic) || a.partition - b.partition || a.broker - b.broker);
-    put(number, many(rows.length, "copy", "copies"), more.size > 0 && " (the first ones of each broker)");
+    put(number, many(rows.length, "replica"), more.size > 0 && " (list truncated)");
     table.set(rows);
   }
   page.ends.push(() => table.close());

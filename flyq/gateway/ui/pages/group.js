@@ -1,4 +1,4 @@
-// One group: how far it is in each partition, and who works on it.
+// A consumer group's offsets, lag and members.
 import { h, put, to } from "../dom.js";
 import { clock, count, duration, many } from "../format.js";
 import { Plot } from "../plot.js";
@@ -11,21 +11,21 @@ export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
   page.head(page.path[1], { back: ["#/groups", "Groups"] });
   const lag = new Plot({ title: "Lag in records", format: count });
-  const late = new Plot({ title: "Oldest record waits", format: duration });
+  const late = new Plot({ title: "Time lag", format: duration });
   const owners = new Map();
   const offsets = new Table({
-    label: "Committed offsets", key: (row) => `${row.topic_id}:${row.partition}`, empty: "It has committed nothing yet.",
+    label: "Committed offsets", key: (row) => `${row.topic_id}:${row.partition}`, empty: "No committed offsets.",
     columns: [
-      { title: "Partition", of: (row) => [row.topic, row.partition, row.offset], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: to(["messages", topic], { partition, from: offset }), title: "Messages from here" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` },
+      { title: "Partition", of: (row) => [row.topic, row.partition, row.offset], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: to(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` },
       { title: "Committed", num: true, of: (row) => count(row.offset) },
-      { title: "Lag", num: true, of: (row) => (row.lag === null ? "not known" : count(row.lag)), by: (row) => row.lag ?? -1 },
-      { title: "Oldest waits", num: true, of: (row) => (row.lag ? duration(row.lag_seconds === null ? null : row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
+      { title: "Lag", num: true, of: (row) => (row.lag === null ? "unknown" : count(row.lag)), by: (row) => row.lag ?? -1 },
+      { title: "Time lag", num: true, of: (row) => (row.lag ? duration(row.lag_seconds === null ? null : row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
       { title: "Last commit", low: true, of: (row) => clock(row.time_ms) },
-      { title: "Member", low: true, of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "nobody" },
+      { title: "Member", low: true, of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "unassigned" },
     ],
   });
   const members = new Table({
-    label: "Members", key: (row) => row.member, empty: "Nobody works on it now.",
+    label: "Members", key: (row) => row.member, empty: "No active members.",
     columns: [
       { title: "Member", of: short, by: short },
       { title: "Address", low: true, of: (row) => row.host },

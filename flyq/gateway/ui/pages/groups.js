@@ -1,4 +1,4 @@
-// Consumer groups, those that are furthest behind first.
+// Consumer groups, sorted by lag.
 import { h, put } from "../dom.js";
 import { count, duration, many } from "../format.js";
 import { spark } from "../plot.js";
@@ -14,21 +14,21 @@ export default function groups(page) {
   let all = [];
   let more = false;
   const table = new Table({
-    label: "Groups", key: (row) => row.path, sort: { at: 4, down: true }, empty: "No group fits. A consumer with a group_id, or flyq consume -g NAME, makes one.",
+    label: "Groups", key: (row) => row.path, sort: { at: 4, down: true }, empty: "No matching groups. To create one, set group_id on a consumer or run flyq consume -g NAME.",
     columns: [
       { title: "Group", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
       { title: "State", of: (row) => [row.state, row.members], draw: ([name, members]) => groupState(name, members), by: (row) => row.state },
       { title: "Members", num: true, of: (row) => count(row.members), by: (row) => row.members },
       { title: "Partitions", num: true, low: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
       { title: "Lag", num: true, of: (row) => count(row.lag), by: (row) => row.lag ?? -1 },
-      { title: "Oldest waits", num: true, of: (row) => (row.lag ? duration(row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
-      { title: "Last minutes", low: true, of: (row) => row.trend, draw: (trend) => spark(trend) },
+      { title: "Time lag", num: true, of: (row) => (row.lag ? duration(row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
+      { title: "Lag trend", low: true, of: (row) => row.trend, draw: (trend) => spark(trend) },
     ],
   });
   function show() {
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => row.group.toLowerCase().includes(word));
-    put(number, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${many(all.length, "group")}${more ? " (the first ones)" : ""}`);
+    put(number, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${many(all.length, "group")}${more ? " (list truncated)" : ""}`);
     table.set(rows);
   }
   page.ends.push(() => table.close());

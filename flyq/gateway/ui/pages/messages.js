@@ -1,4 +1,4 @@
-// Records: the newest, from an offset or a time on, by an index, or as they come.
+// Browse records by offset, time or index, or follow them live.
 import { flyq } from "../command.js";
 import { h, put, to } from "../dom.js";
 import { clock, count, many } from "../format.js";
@@ -10,7 +10,7 @@ import { picker } from "./topics.js";
 
 const PAGE = 50;
 const CUT = 400;
-const HERE = { newest: "Newest first", start: "From the start", offset: "From an offset", time: "From a time", index: "By an index" };
+const HERE = { newest: "Newest first", start: "From the start", offset: "From an offset", time: "From a time", index: "By index" };
 const chosen = { form: "" };
 
 const pad = (number) => String(number).padStart(2, "0");
@@ -23,7 +23,7 @@ async function choose(page) {
   page.head("Messages", { sub: "Choose a topic." });
   const { tools, load } = picker(page, (rows) => table.set(rows));
   const table = new Table({
-    label: "Topics", key: (row) => row.name, empty: "No topic fits.",
+    label: "Topics", key: (row) => row.name, empty: "No matching topics.",
     columns: [
       { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: to(["messages", name]) }, name), by: (row) => row.name },
       { title: "Partitions", num: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
@@ -48,7 +48,7 @@ class Question {
     this.offset = h("input", { type: "number", min: 0, step: 1, value: given("from", "0") });
     this.time = h("input", { type: "datetime-local", step: 1, value: given("time", local(Date.now() - 600_000)) });
     this.index = h("select", {}, options(indexes.map((one) => [one, one]), given("field")));
-    this.found = h("input", { value: given("is"), placeholder: "value, or beginning*" });
+    this.found = h("input", { value: given("is"), placeholder: "value or prefix*" });
     this.key = h("input", { value: given("key"), placeholder: "any" });
     this.header = h("input", { value: given("header"), placeholder: "name=value" });
     this.value = h("input", { value: given("value"), placeholder: "any" });
@@ -106,7 +106,7 @@ class Question {
     const filters = { "--key": this.key.value, "--header": this.header.value };
     const partition = this.partition.value;
     if (this.kind === "index") return [flyq("consume", this.topic, { "-p": partition, "--where": `${this.index.value.replace(":", ".")}=${this.found.value}`, "--order": "newest" })];
-    const any = this.value.value && "The command line cannot look into values: this prints all of them, for grep to choose. ";
+    const any = this.value.value && "The command cannot filter by value; pipe its output to grep. ";
     if (this.backwards && !any) return [flyq("tail", this.topic, { "-n": Math.max(PAGE, shown), "-p": partition, ...filters })];
     const offset = Number(this.offset.value);
     const there = this.kind === "offset" ? places.filter((one) => one.low <= offset) : [];
@@ -114,7 +114,7 @@ class Question {
     const where = { offset: there.length ? offset : "start", time: `@${new Date(this.time.value).getTime()}` }[this.kind] ?? "start";
     return [
       flyq("consume", this.topic, { "-p": some ? there.map((one) => one.partition).join(",") : partition, "-o": where, ...filters, "-e": true }),
-      any, some && "Partitions that begin behind this offset are left out.",
+      any, some && "Partitions that start after this offset are omitted.",
     ];
   }
 
@@ -139,7 +139,7 @@ class Records {
     const open = () => { this.mark(line); this.opened(record); };
     const line = h("tr", { on: { click: open } },
       h("td", { class: "num low" }, record.partition),
-      h("td", { class: "num" }, h("button", { type: "button", class: "plain", title: "The whole record" }, count(record.offset))),
+      h("td", { class: "num" }, h("button", { type: "button", class: "plain", title: "Show record details" }, count(record.offset))),
       h("td", {}, clock(record.timestamp, { fine: true })),
       h("td", { class: "low code" }, record.key === null ? h("span", { class: "quiet" }, "null") : preview(record.key)),
       h("td", { class: "value" }, record.value === null ? h("span", { class: "quiet" }, "null") : preview(record.value).slice(0, CUT)));
@@ -181,7 +181,7 @@ export default async function messages(page) {
     const path = `/v1/topics/${encodeURIComponent(topic)}/records?partition=${row.partition}&from=${row.offset}&limit=1`;
     try {
       const found = (await get(path)).records[0];
-      if (found?.offset !== row.offset) throw new Error("This record is gone: retention or compaction has removed it.");
+      if (found?.offset !== row.offset) throw new Error("This record was removed by retention or compaction.");
       put(side, whole(found, chosen, close, flyq("consume", topic, { "-p": row.partition, "-o": row.offset, "-n": 1 })));
     } catch (error) { put(side, problem(error)); }
     side.hidden = false;
@@ -191,9 +191,9 @@ export default async function messages(page) {
   const split = h("div", { class: "split" }, records.node, side);
   const status = h("div", { "aria-live": "polite" });
   const more = h("button", { type: "button", class: "button", hidden: true, on: { click: () => load(true) } }, "More");
-  const live = h("button", { type: "button", class: "button", "aria-pressed": "false", title: "Show records as they come", on: { click: () => follow(live.getAttribute("aria-pressed") !== "true") } }, "Live");
+  const live = h("button", { type: "button", class: "button", "aria-pressed": "false", title: "Show records as they arrive", on: { click: () => follow(live.getAttribute("aria-pressed") !== "true") } }, "Live");
   const again = h("div", {});
-  const details = h("details", { on: { toggle: () => tell() } }, h("summary", {}, "As a command"), again);
+  const details = h("details", { on: { toggle: () => tell() } }, h("summary", {}, "Equivalent command"), again);
   let cursor = "";
   let places = [];
   let turn = 0;
@@ -208,7 +208,7 @@ export default async function messages(page) {
   async function load(again = false) {
     const mine = ++turn;
     if (!again) { cursor = ""; records.body.replaceChildren(); close(); question.remember(); }
-    put(status, notice("Reading"));
+    put(status, notice("Loading"));
     more.hidden = true;
     try {
       const answer = await get(question.path(cursor));
@@ -219,7 +219,7 @@ export default async function messages(page) {
       more.hidden = !(answer.more ?? cursor);
       const shown = records.body.children.length;
       put(more, question.backwards ? "Older" : "More");
-      put(status, shown ? h("p", { class: "quiet" }, many(shown, "record"), more.hidden ? ": that is all" : "") : notice(more.hidden ? "No record fits." : "None so far; there is more to look through."));
+      put(status, shown ? h("p", { class: "quiet" }, many(shown, "record"), more.hidden ? " (end of results)" : "") : notice(more.hidden ? "No matching records." : "No matches yet. Load more to continue the search."));
     } catch (error) { if (mine === turn) put(status, problem(error)); }
   }
 
@@ -233,7 +233,7 @@ export default async function messages(page) {
     page.follow({ [question.path("", PAGE)]: (answer) => {
       records.renew(answer.records);
       tell();
-      put(status, h("p", { class: "quiet" }, `The newest ${PAGE} records, as they come.`));
+      put(status, h("p", { class: "quiet" }, `The newest ${PAGE} records, updated live.`));
     } });
   }
 

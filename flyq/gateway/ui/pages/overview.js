@@ -1,4 +1,4 @@
-// Is it well, and what are the last minutes like.
+// Cluster health and recent metrics.
 import { h, put } from "../dom.js";
 import { eventLine } from "../events.js";
 import { bytesPerSecond, count, many, micros, perSecond } from "../format.js";
@@ -8,26 +8,26 @@ import { Plot } from "../plot.js";
 import { things } from "../status.js";
 
 const PLOTS = [
-  ["received_bytes", { title: "Written", format: bytesPerSecond, base: 1024, about: "Batches that producers sent, as they are in the log" }],
-  ["received_records", { title: "Records", format: perSecond, about: "Records that producers sent" }],
-  ["sent_bytes", { title: "Read", format: bytesPerSecond, base: 1024, about: "Batches that consumers fetched" }],
-  ["produce_p99_us", { title: "Produce p99", format: micros, about: "99 of 100 produce requests were answered within this time, on the slowest broker" }],
-  ["fsync_p99_us", { title: "Flush p99", format: micros, about: "99 of 100 flushes to the disk took no longer, on the slowest broker" }],
-  ["leader_changes", { title: "Leader changes", format: count, bars: true, sum: true, about: "Partitions that got another leader" }],
+  ["received_bytes", { title: "Bytes in", format: bytesPerSecond, base: 1024, about: "Bytes produced, as stored in the log" }],
+  ["received_records", { title: "Records in", format: perSecond, about: "Records produced" }],
+  ["sent_bytes", { title: "Bytes out", format: bytesPerSecond, base: 1024, about: "Bytes fetched by consumers" }],
+  ["produce_p99_us", { title: "Produce p99", format: micros, about: "99th percentile of produce latency on the slowest broker" }],
+  ["fsync_p99_us", { title: "Flush p99", format: micros, about: "99th percentile of fsync latency on the slowest broker" }],
+  ["leader_changes", { title: "Leader changes", format: count, bars: true, sum: true, about: "Partition leader changes" }],
 ];
 
 export default async function overview(page) {
   document.title = "Overview · FlyQ";
-  const verdict = h("h1", { class: "verdict off" }, "Asking the brokers");
+  const verdict = h("h1", { class: "verdict off" }, "Loading");
   const size = h("p", { class: "sub" }, "\u00a0");
   const reasons = new Reasons();
   const plots = PLOTS.map(([field, options]) => [field, new Plot(options)]);
-  const since = h("h2", {}, "Last minutes");
+  const since = h("h2", {}, "Recent metrics");
   const events = h("ul", { class: "events" });
   page.node.append(
     h("div", { class: "head" }, h("div", { class: "words", "aria-live": "polite" }, verdict, size)), page.faults, reasons.node,
     since, h("div", { class: "plots" }, plots.map(([, plot]) => plot.node)),
-    h("h2", {}, "Lately"), events, h("p", {}, h("a", { href: "#/activity" }, "All activity")),
+    h("h2", {}, "Recent activity"), events, h("p", {}, h("a", { href: "#/activity" }, "All activity")),
   );
   const history = new History();
   const draw = () => {
@@ -38,12 +38,12 @@ export default async function overview(page) {
     "/v1/cluster/health": (answer) => {
       const found = answer.counts ? things(answer.counts) : null;
       verdict.className = `verdict ${found === null ? "off" : found ? "bad" : ""}`;
-      put(verdict, found === null ? answer.error.message : found ? `${many(found, "thing needs", "things need")} attention` : "Everything is healthy");
+      put(verdict, found === null ? answer.error.message : found ? `${many(found, "problem needs", "problems need")} attention` : "Everything is healthy");
       reasons.set(found === null ? { reasons: [], counts: {} } : answer);
     },
     "/v1/cluster": (cluster) => put(size, [
       many(cluster.brokers.length, "broker"), many(cluster.topics, "topic"), many(cluster.partitions, "partition"),
-      cluster.controller === null ? "nobody leads the metadata" : `broker ${cluster.controller} leads the metadata`,
+      cluster.controller === null ? "no controller" : `broker ${cluster.controller} is the controller`,
     ].join(" · ")),
     "/v1/history?last=10": (answer) => { history.add(answer); draw(); },
     "/v1/activity?limit=6": (answer) => put(events, answer.events.map(eventLine)),

@@ -1,4 +1,4 @@
-// The grid of brokers and partitions: where leaders and copies are, and which of them are missing.
+// Leaders and replicas by topic and broker.
 import { h, put, to } from "../dom.js";
 import { cells, legend } from "../replicas.js";
 import { troubles } from "../status.js";
@@ -6,7 +6,7 @@ import { Table } from "../table.js";
 import { ROOM, ask, picker, summary } from "./topics.js";
 
 export default async function partitions(page) {
-  page.head("Partition health", { sub: "A square for each partition: what each broker has of it." });
+  page.head("Partition health", { sub: "Each square shows the state of one partition's replica on a broker." });
   const known = new Map();
   const slot = h("div");
   let table = null;
@@ -21,10 +21,10 @@ export default async function partitions(page) {
   function build(ids) {
     table?.close();
     table = new Table({
-      label: "Partitions by topic and broker", key: (row) => row.name, empty: "No topic fits.",
+      label: "Partitions by topic and broker", key: (row) => row.name, empty: "No matching topics.",
       columns: [
         { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: to(["topics", name]), title: name }, name), by: (row) => row.name },
-        ...ids.map((id) => ({ title: `Broker ${id}`, of: (row) => of(row).map((one) => [one.leader, one.replicas, one.isr]), draw: (_, row) => (row.partitions > ROOM ? h("span", { class: "quiet" }, "too many to draw") : cells(of(row), id)) })),
+        ...ids.map((id) => ({ title: `Broker ${id}`, of: (row) => of(row).map((one) => [one.leader, one.replicas, one.isr]), draw: (_, row) => (row.partitions > ROOM ? h("span", { class: "quiet" }, "too many to show") : cells(of(row), id)) })),
         { title: "State", of: (row) => (known.has(row.name) ? worst(row) : [row.leaderless, row.under_replicated]), draw: (found, row) => (known.has(row.name) ? troubles(found) : summary(found)), by: (row) => row.leaderless * 1e6 + row.under_replicated },
       ],
       seen: (there) => { clearTimeout(wait); wait = setTimeout(() => follow(there), wait ? 120 : 0); },

@@ -1,4 +1,4 @@
-// One topic: its partitions with all that is known of them, then what it is set to.
+// A topic's partitions and configuration.
 import { h, put, to } from "../dom.js";
 import { bytes, clock, count, duration, many } from "../format.js";
 import { get } from "../live.js";
@@ -18,7 +18,7 @@ const SEGMENTS = [
   { title: "Size", num: true, of: (row) => bytes(row.size) },
   { title: "Newest record", low: true, of: (row) => clock(row.max_timestamp) },
   { title: "Index entries", num: true, of: (row) => count(row.index_entries) },
-  { title: "Indexed", low: true, of: (row) => [row.index_strategy, row.stale], draw: ([strategy, stale]) => (stale ? state("warn", `${strategy}, to be done anew`) : strategy) },
+  { title: "Indexed", low: true, of: (row) => [row.index_strategy, row.stale], draw: ([strategy, stale]) => (stale ? state("warn", `${strategy}, rebuild pending`) : strategy) },
   { title: "", of: (row) => (row.sealed ? "sealed" : "active") },
 ];
 
@@ -27,7 +27,7 @@ const INDEXES = [
   { title: "Entries", num: true, of: (row) => count(row.entries) },
   { title: "Size", num: true, of: (row) => bytes(row.size) },
   { title: "Per 1,000 records", num: true, low: true, of: (row) => row.entries_per_1000_records.toFixed(1) },
-  { title: "Not yet indexed", of: (row) => [row.stale_records, row.stale_ms], draw: ([records, ms]) => (records > 0 ? `${many(records, "record")}, ${duration(ms)}` : "nothing") },
+  { title: "Not yet indexed", of: (row) => [row.stale_records, row.stale_ms], draw: ([records, ms]) => (records > 0 ? `${many(records, "record")}, ${duration(ms)}` : "none") },
   { title: "Gaps", of: (row) => (row.gap_count === 1 && row.stale_ms < SOON_MS ? [0] : [row.gap_count, row.gaps[0]?.reason]), draw: ([gaps, why]) => (gaps ? state("warn", `${count(gaps)}: ${why}`, why) : "none") },
 ];
 
@@ -63,7 +63,7 @@ export default async function topic(page) {
   const of = (row) => logs.get(row.partition);
   const toggle = (partition) => {
     if (!open.delete(partition)) {
-      const node = h("div", {}, notice("Asking its leader"));
+      const node = h("div", {}, notice("Loading"));
       open.set(partition, node);
       details(node, rows.find((row) => row.partition === partition));
     }
@@ -77,12 +77,12 @@ export default async function topic(page) {
       { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, is]) => h("button", { type: "button", class: "plain", "aria-expanded": String(is), title: "Segments and indexes", on: { click: () => toggle(partition) } }, `${is ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
       { title: "Epoch", num: true, low: true, of: (row) => row.leader_epoch },
-      { title: "First offset", num: true, low: true, of: (row) => count(of(row)?.watermarks.low ?? null) },
+      { title: "Start offset", num: true, low: true, of: (row) => count(of(row)?.watermarks.low ?? null) },
       { title: "High watermark", num: true, of: (row) => count(of(row)?.watermarks.high ?? row.high_watermark), by: (row) => of(row)?.watermarks.high ?? 0 },
-      { title: "Replicas behind", num: true, of: behind, draw: (found) => {
+      { title: "Replica lag", num: true, of: behind, draw: (found) => {
         const lag = Math.max(0, ...found.map(([, records]) => records));
-        const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "not known" : many(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");
-        return h("span", { title: text }, found.some(([, records]) => records < 0) ? "not known" : count(lag));
+        const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "unknown" : many(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");
+        return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
       }, by: (row) => Math.max(0, ...row.followers.map((one) => one.lag_records)) },
       { title: "Size", num: true, of: (row) => bytes(of(row)?.size ?? null), by: (row) => of(row)?.size ?? 0 },
       { title: "Segments", num: true, low: true, of: (row) => count(of(row)?.segment_count ?? null) },

@@ -1,4 +1,4 @@
-// All topics; what costs a question to their leaders is asked for those on the screen.
+// The topic list. Log details are requested only for visible rows.
 import { h, put, to } from "../dom.js";
 import { bytes, bytesPerSecond, count, many } from "../format.js";
 import { getAll } from "../live.js";
@@ -35,7 +35,7 @@ export function picker(page, found, { problems = false } = {}) {
     put(number, rows.length === all.length ? many(all.length, "topic") : `${count(rows.length)} of ${many(all.length, "topic")}`);
     found(rows);
   }
-  const tools = h("div", { class: "tools" }, search, h("label", {}, only, "With problems"), h("label", {}, internal, "FlyQ's own"), number);
+  const tools = h("div", { class: "tools" }, search, h("label", {}, only, "With problems"), h("label", {}, internal, "Show internal topics"), number);
   const load = async () => { all = await getAll("/v1/topics", "topics"); show(); };
   return { tools, load };
 }
@@ -73,7 +73,7 @@ export default async function topics(page) {
   const { tools, load } = picker(page, (rows) => table.set(rows));
   let wait = 0;
   const table = new Table({
-    label: "Topics", key: (row) => row.name, empty: "No topic fits. flyq admin topics create NAME makes one.",
+    label: "Topics", key: (row) => row.name, empty: "No matching topics. To create one: flyq admin topics create NAME",
     columns: [
       { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: to(["topics", name]), title: name }, name), by: (row) => row.name },
       { title: "Partitions", num: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
@@ -81,7 +81,7 @@ export default async function topics(page) {
       { title: "State", of: (row) => [row.leaderless, row.under_replicated], draw: summary, by: (row) => row.leaderless * 1e6 + row.under_replicated },
       { title: "Records", num: true, low: true, of: (row) => count(of("records")(row)) },
       { title: "Size", num: true, of: (row) => bytes(of("size")(row)) },
-      { title: "Written", num: true, of: (row) => bytesPerSecond(of("speed")(row)) },
+      { title: "Bytes in", num: true, of: (row) => bytesPerSecond(of("speed")(row)) },
     ],
     seen: (rows) => { clearTimeout(wait); wait = setTimeout(() => follow(rows), wait ? 120 : 0); },
   });

@@ -61,7 +61,7 @@ async def test_new_partitions_have_a_limit() -> None:
     rig = Rig(partitions=10)
     await rig.create(100, dry=True)
     await rig.create(4, 4)
-    with pytest.raises(QuotaExceeded, match="10 new partitions an hour"):
+    with pytest.raises(QuotaExceeded, match="10 new partitions per hour"):
         await rig.create(3)
     await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", partitions=4)]))
     with pytest.raises(QuotaExceeded):
@@ -93,7 +93,7 @@ async def test_producer_ids_have_a_limit_and_their_epochs_have_none() -> None:
     rig = Rig(producer_ids=2)
     for _ in range(2):
         await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest())
-    with pytest.raises(QuotaExceeded, match="2 producer ids an hour"):
+    with pytest.raises(QuotaExceeded, match="2 producer ids per hour"):
         await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest())
     await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest(1, 0))
     with pytest.raises(QuotaExceeded):  # behind the last epoch comes a new id: that was a way to have any number

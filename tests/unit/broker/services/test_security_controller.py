@@ -58,7 +58,7 @@ def test_a_check_tells_of_a_name_that_was_mistyped(world: Any, make_request: Any
     assert "there is no user amn" in ask_access(world, make_request, "User:amn").reason
     assert ask_access(world, make_request, "User:*").allowed
     assert not ask_access(world, make_request, "anonymous").allowed
-    with pytest.raises(InvalidName, match="a principal is User:NAME"):
+    with pytest.raises(InvalidName, match="a principal must be User:NAME"):
         ask_access(world, make_request, "ann")
 
 

@@ -108,7 +108,7 @@ def test_a_beginning_that_was_taken_out_shows() -> None:
     lines = chain_of(10)
     name = f"/data/audit/{1:020}.jsonl"
     assert not verify([(name, b"".join(lines))]).faults
-    assert "line 3 is the first one left" in verify([(name, b"".join(lines[2:]))]).faults[0].what
+    assert "the file starts at line 3" in verify([(name, b"".join(lines[2:]))]).faults[0].what
     assert not verify([(f"/data/audit/{3:020}.jsonl", b"".join(lines[2:]))]).faults
 
 

@@ -168,7 +168,7 @@ def test_a_broker_that_starts_does_not_take_missing_rules_for_none(cluster: Clus
         for private in (True, False)
     ]
     assert [one.sees_cluster(None) for one in logins] == [False, True]
-    with pytest.raises(NotReady, match="may not know the token yet"):
+    with pytest.raises(NotReady, match="cannot verify the token yet"):
         logins[0].by_token(HERE, TOKEN)
     cluster.view = known
     assert logins[0].sees_cluster(logins[0].by_token(HERE, TOKEN))
@@ -180,7 +180,7 @@ def test_failures_cost_time_where_they_happen(cluster: Cluster) -> None:
     logins = cluster.logins
     for _ in range(FREE):
         logins.failed(HERE, "anna")
-    with pytest.raises(BrokerBusy, match="too many logins have failed"):
+    with pytest.raises(BrokerBusy, match="too many failed logins"):
         logins.check_pause("10.0.0.1:6000", "anna")
     logins.check_pause("10.0.0.2:5000", "anna")
     logins.check_pause(HERE, "bob")

@@ -79,17 +79,17 @@ def test_the_salt_of_an_unknown_user_is_always_the_same_and_only_its_own() -> No
 
 def test_logins_are_bound_to_their_tls_connection() -> None:
     assert login(at_client=TLS, at_server=TLS).run() == "user"
-    with pytest.raises(AuthenticationFailed, match="another TLS connection"):
+    with pytest.raises(AuthenticationFailed, match="channel binding mismatch"):
         login(at_client=TLS, at_server=TLS._replace(data=b"\x02" * 32)).run()
-    with pytest.raises(AuthenticationFailed, match="not known here; offered is none"):
+    with pytest.raises(AuthenticationFailed, match="not supported; available: none"):
         login(at_client=TLS).run()
-    with pytest.raises(AuthenticationFailed, match="offered is tls-exporter"):
+    with pytest.raises(AuthenticationFailed, match="available: tls-exporter"):
         login(at_client=TLS._replace(name="tls-unique"), at_server=TLS).run()
 
 
 def test_an_offer_of_binding_that_was_taken_away_is_noticed() -> None:
     """`y`: the client could bind, and somebody told it that the server cannot."""
-    with pytest.raises(AuthenticationFailed, match="which is not so"):
+    with pytest.raises(AuthenticationFailed, match="downgrade detected"):
         login(at_server=TLS).server.first(b"y" + FIRST[1:])
     assert login().server.first(b"y" + FIRST[1:])
 
@@ -97,7 +97,7 @@ def test_an_offer_of_binding_that_was_taken_away_is_noticed() -> None:
 def test_a_header_that_was_changed_on_its_way_is_noticed() -> None:
     both = login()
     challenge = both.server.first(b"y" + both.client.first()[1:])
-    with pytest.raises(AuthenticationFailed, match="another TLS connection"):
+    with pytest.raises(AuthenticationFailed, match="channel binding mismatch"):
         both.server.final(both.client.final(challenge))
 
 
@@ -105,7 +105,7 @@ def test_a_proof_is_good_for_one_login() -> None:
     both = login()
     proof = both.client.final(both.server.first(both.client.first()))
     both.server.final(proof)
-    with pytest.raises(AuthenticationFailed, match="is over"):
+    with pytest.raises(AuthenticationFailed, match="no login is in progress"):
         both.server.final(proof)
     later = ScramServer(USERS.get, SECRET, "another-nonce-of-the-server")
     later.first(FIRST)
@@ -119,9 +119,9 @@ def test_a_failed_login_cannot_go_on() -> None:
     with pytest.raises(AuthenticationFailed):
         both.server.final(both.client.final(challenge))
     right = ScramClient("user", "pencil", CLIENT_NONCE)
-    with pytest.raises(AuthenticationFailed, match="is over"):
+    with pytest.raises(AuthenticationFailed, match="no login is in progress"):
         both.server.final(right.final(challenge))
-    with pytest.raises(AuthenticationFailed, match="one first message"):
+    with pytest.raises(AuthenticationFailed, match="duplicate SCRAM client-first"):
         both.server.first(FIRST)
 
 
@@ -158,7 +158,7 @@ def test_final_messages_that_are_none(message: bytes) -> None:
         (b"r=%s,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4095", "4095 iterations"),
         (b"r=%s,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=99999999", "99999999 iterations"),
         (b"r=%s,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=many", "many iterations"),
-        (b"m=needed,r=%s,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096", "not a SCRAM message"),
+        (b"m=needed,r=%s,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096", "expected a SCRAM message"),
     ],
 )
 def test_challenges_that_a_client_refuses(challenge: bytes, why: str) -> None:
@@ -175,9 +175,9 @@ def test_a_client_wants_its_own_nonce_and_more(nonce: str) -> None:
 def test_a_server_that_does_not_know_the_credential_is_found_out() -> None:
     both = login()
     both.client.final(both.server.first(both.client.first()))
-    with pytest.raises(AuthenticationFailed, match="not the real one"):
+    with pytest.raises(AuthenticationFailed, match="signature is invalid"):
         both.client.check(b"v=" + base64.b64encode(bytes(32)))
-    with pytest.raises(AuthenticationFailed, match="not the real one"):
+    with pytest.raises(AuthenticationFailed, match="signature is invalid"):
         login().client.check(b"v=")  # before anything was proven
 
 
@@ -189,7 +189,7 @@ def test_names_with_the_signs_of_the_protocol() -> None:
 
 def test_nonces_that_are_no_nonces() -> None:
     for nonce in ("", "short", "with,comma" * 3, "with space " * 3):
-        with pytest.raises(ValueError, match="a nonce has"):
+        with pytest.raises(ValueError, match="a nonce must have"):
             ScramClient("user", "pencil", nonce)
 
 

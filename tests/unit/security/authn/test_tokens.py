@@ -17,7 +17,7 @@ TEXT = token_text(TOKEN.token_id, SECRET)
 
 def test_a_token_is_good_until_it_expires() -> None:
     assert check_token(VIEW, TEXT, 999) is TOKEN
-    with pytest.raises(AuthenticationFailed, match="not valid any more"):
+    with pytest.raises(AuthenticationFailed, match="no longer valid"):
         check_token(VIEW, TEXT, 1000)
     for_ever = msgspec.structs.replace(TOKEN, expires_ms=0)
     assert check_token(SecurityView(tokens={TOKEN.token_id: for_ever}), TEXT, 10**15) is for_ever
@@ -39,5 +39,5 @@ def test_all_refusals_sound_alike() -> None:
 
 @pytest.mark.parametrize("text", ["", "flyq_", TEXT[:-1], TEXT + "A", TEXT.replace("_", "-", 1), TEXT + "\n", "ä" * 70])
 def test_what_is_no_token(text: str) -> None:
-    with pytest.raises(AuthenticationFailed, match="not a token of FlyQ"):
+    with pytest.raises(AuthenticationFailed, match="malformed token"):
         check_token(VIEW, text, 0)

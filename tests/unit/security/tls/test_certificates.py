@@ -52,7 +52,7 @@ def test_a_node_id_out_of_range_is_refused(node_id: int) -> None:
 
 def test_an_authority_whose_key_is_not_its_own_is_refused() -> None:
     one, other = create_authority("c", NOW), create_authority("c", NOW)
-    with pytest.raises(ConfigError, match="does not belong"):
+    with pytest.raises(ConfigError, match="does not match"):
         issue_node(one._replace(key=other.key), Identity("c", 0), NOW)
     with pytest.raises(ConfigError, match="PEM"):
         issue_node(one._replace(key=b"none"), Identity("c", 0), NOW)

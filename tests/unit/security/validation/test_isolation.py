@@ -67,17 +67,17 @@ def refusal(check: Check, rules: str, *values: bytes | None) -> RejectedByValida
 def test_a_function_of_the_users(check: Check) -> None:
     check("python:no_cards", b"fine", b"fine, too")
     error = refusal(check, "key-required,python:no_cards", b"fine", b"4111 1111")
-    assert error.message == "python:no_cards: record 1 of the batch for topic orders is refused: holds a card number"
+    assert error.message == "python:no_cards: record 1 of the batch for topic orders is rejected: holds a card number"
     assert error.details == {"validator": "python:no_cards", "record": 1}
 
 
 def test_a_json_schema(check: Check) -> None:
     check("json-schema:orders", b'{"id": 1, "name": "ann"}', None)
     for value, says in {
-        b'{"id": "secret"}': "does not fit at /id: the value is not of type",
+        b'{"id": "secret"}': "does not match the schema at /id: the value is not of type",
         b'{"id": 1, "name": "secretly"}': "at /name: the value is longer",
         b"{}": 'at /: "id" is a required property',
-        b"secret": "is no JSON",
+        b"secret": "is not valid JSON",
     }.items():
         error = refusal(check, "json-schema:orders", b'{"id": 1}', value)
         assert says in error.message
@@ -91,15 +91,15 @@ def test_a_json_schema(check: Check) -> None:
         ("python:endless", "took longer than 2000 ms"),
         ("python:deaf", "took longer than 2000 ms"),
         ("python:greedy", "MemoryError"),
-        ("python:crash", "ended without an answer"),
-        ("python:quits", "ended without an answer"),
-        ("python:talks", "is refused: "),
+        ("python:crash", "exited without a result"),
+        ("python:quits", "exited without a result"),
+        ("python:talks", "is rejected: "),
         ("python:broken", "failed: SyntaxError"),
         ("python:empty", "has no function validate"),
-        ("python:spy", r"is refused: \[\]"),
+        ("python:spy", r"is rejected: \[\]"),
         ("python:nowhere", "nowhere.py cannot be read on this broker"),
-        ("json-schema:bad", "is no JSON Schema"),
-        ("json-schema:outside", "is no JSON Schema"),
+        ("json-schema:bad", "is not a valid JSON Schema"),
+        ("json-schema:outside", "is not a valid JSON Schema"),
         ("no-plug-in", "has no such validator"),
     ],
 )
@@ -128,7 +128,7 @@ def test_a_file_that_changes_counts_at_once(tmp_path: Path) -> None:
 def test_without_a_folder_there_are_no_files() -> None:
     isolation = Isolation(ValidationSettings())
     try:
-        with pytest.raises(RejectedByValidator, match=r"no validation\.folder"):
+        with pytest.raises(RejectedByValidator, match=r"validation\.folder is not set"):
             isolation.check("orders", ["python:rule"], build_batch([Message(b"v")], now_ms=1))
     finally:
         isolation.close()

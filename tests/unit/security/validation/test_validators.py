@@ -118,8 +118,8 @@ def test_records_may_have_a_largest_size() -> None:
         ("record-size", "needs a size"),
         ("record-size:many", "needs a size"),
         ("key-required:yes", "takes no argument"),
-        ("python", "needs the name of a file"),
-        ("json-schema:../secret", "needs the name of a file"),
+        ("python", "needs a file name"),
+        ("json-schema:../secret", "needs a file name"),
         ("json-shema:orders", "json-schema"),
     ],
 )
