@@ -6,11 +6,11 @@ GIB = 1024 * MIB
 
 # -- protocol ---------------------------------------------------------------------------------------------
 MAX_METADATA = 256 * KIB
-"""Request metadata after the connection has a principal: strict CBOR of that size costs at most about 20 MiB."""
+"""Metadata of an authenticated request. Decoding this much CBOR takes at most about 20 MiB."""
 MAX_METADATA_UNAUTHENTICATED = 64 * KIB
-"""The same before authentication: a stranger gets a quarter."""
+"""Metadata of a request before authentication."""
 MAX_RESPONSE_METADATA = 4 * MIB
-"""What a client takes from a broker: a page of a topic with the most partitions has about 1 MiB."""
+"""Metadata of a response. A page describing the largest topic is about 1 MiB."""
 MAX_PAYLOAD = 32 * MIB
 """One request's record batches; a larger frame is refused from its header, before any allocation."""
 MAX_PARTITIONS_PER_REQUEST = 2_000
@@ -20,43 +20,37 @@ MAX_TOPICS_PER_REQUEST = 1_000
 MAX_CBOR_DEPTH = 12
 """Deepest message is 7; a bound stops recursion in the decoder."""
 MAX_PIPELINED_REQUESTS = 256
-"""Requests of one connection under way at once; the socket is not read beyond that."""
+"""In-flight requests per connection; reading pauses at the limit."""
 MAX_CONNECTIONS = 10_000
 """File descriptors and about 10 KiB each."""
 CONNECTION_BYTE_BUDGET = 40 * MIB
-"""Sum of all requests of a broker that are unfinished or under way; beyond it connections are read no further and
-large frames wait their turn. With the next limit it keeps what strangers can make a broker hold under 64 MiB."""
+"""All partial and in-flight requests; above it, reading pauses and large frames queue. With the next limit, it keeps
+the memory that clients can occupy under 64 MiB."""
 UNSENT_BYTE_BUDGET = 12 * MIB
-"""Sum of answers that peers have not taken yet; near it fetch answers get smaller, down to one batch."""
+"""All unsent responses. Near the limit, fetch responses shrink, down to one batch."""
 WRITE_BUFFER_HIGH = 256 * KIB
-"""A connection whose peer does not read is served no further when that much waits to be sent."""
+"""Unsent bytes at which a connection is paused."""
 HELLO_TIMEOUT_MS = 10_000
-"""A connection must have sent its first whole frame by then: a slow stranger holds nothing for ever."""
+"""Deadline for the first complete frame, so that silent clients cannot hold connections."""
 MAX_HANDSHAKES = 256
-"""TLS handshakes of a port under way, some 40 KiB each; the oldest makes room for another one, so that whoever only
-opens connections keeps nobody out for long."""
+"""Concurrent TLS handshakes per port, about 40 KiB each. The oldest is evicted, so idle ones cannot block clients."""
 HANDSHAKES_PER_SECOND = 200
-"""A connection over TLS takes the event loop nearly a millisecond before anybody has logged in; the rest of the time
-belongs to those who are connected. More of them wait in the kernel."""
+"""Each handshake takes nearly 1 ms of event loop time. Further connections wait in the kernel's backlog."""
 HANDSHAKE_SHARE = 0.2
-"""Of the event loop's time, at most. It makes them fewer where the machine wants long keys: an exchange on P-384 takes
-six times as long as one on P-256."""
+"""Maximum share of event loop time for handshakes. P-384 takes six times as long as P-256."""
 HANDSHAKE_TIMEOUT_MS = 10_000
-"""A stranger who does not come to the end of his handshake is cut off."""
+"""Deadline for a TLS handshake."""
 GOODBYE_TIMEOUT_MS = 3_000
-"""A broker that stops waits that long for a client to take its last answer and, over TLS, to say goodbye: one that
-hangs does neither."""
+"""How long a stopping broker waits for a client to read its last response and close TLS."""
 FRAME_TIMEOUT_MS = 60_000
 """A frame that has begun must be complete by then."""
 MEMORY_TIMEOUT_MS = 25_000
-"""A frame that has waited that long for memory is refused: a client hears so before it takes the broker for dead, after
-30 s of silence."""
+"""Longest wait for request memory; shorter than the 30 s after which a client considers the broker dead."""
 STALL_TIMEOUT_MS = 10_000
-"""A frame that has begun must not pause longer than that, nor may a peer leave its answers unread for longer than six
-times that: what they hold is wanted by others."""
+"""Longest pause within a frame. Responses may stay unread six times as long. Both hold shared memory."""
 CROWDED_STALL_MS = 1_000
-"""What is left of that for a frame that holds much memory, once others have waited a whole stall timeout for some: who
-was in line had that time to send, and its bytes are in the socket's buffer."""
+"""Stall timeout for a large frame once others have waited a full timeout for memory. A queued sender has had that long
+to fill its socket buffer."""
 
 # -- records ----------------------------------------------------------------------------------------------
 MAX_BATCH_BYTES = 32 * MIB - KIB
@@ -66,7 +60,7 @@ MAX_RECORDS_PER_BATCH = 1_000_000
 MAX_DECOMPRESSED_BYTES = 256 * MIB
 """What one batch body may inflate to: bounded before it is allocated."""
 MAX_HEADER_PAIRS_PER_BATCH = 1_000_000
-"""A header of three bytes takes some 200 in memory; a reader refuses more before it makes any."""
+"""Checked before decoding, because a 3-byte header takes about 200 bytes in memory."""
 MAX_HEADERS_PER_RECORD = 1_000
 """Headers are for tracing and routing, not for payload."""
 
@@ -78,15 +72,15 @@ MIN_SEGMENT_BYTES = 4 * KIB
 MAX_OPEN_SEGMENT_FILES = 512
 """Sealed segments whose file stays open, over all logs of a broker; the rest are opened when read."""
 MAX_FETCH_BYTES = 16 * MIB
-"""One fetch answer."""
+"""One fetch response."""
 MAX_LOOKUP_HITS = 1_000
-"""Records of one answer to a look-up."""
+"""Records per lookup response."""
 MAX_LOOKUP_BYTES = 8 * MIB
-"""Batches of one answer to a look-up; one batch may be more."""
+"""Batch bytes per lookup response; a single batch may exceed it."""
 MAX_LOOKUP_VALUE = 32 * KIB
 """A value that is looked up must fit a request."""
 MAX_LOOKUP_SCAN_BYTES = 32 * MIB
-"""What one look-up reads of a log before it says where to go on."""
+"""Bytes that a lookup scans before it returns a cursor."""
 LEAST_COMPACTION_KEY_BYTES = 32 * MIB
 """The keys of any one batch fit into a compaction's table of that size."""
 
@@ -100,36 +94,36 @@ PRODUCER_NUMBER_BITS = 38
 """Low bits of a producer id that are allocated consecutively; the 24 bits above identify the owner. Ten thousand new
 producers a second use them up in a year."""
 PRODUCER_EXPIRY_MS = 24 * 60 * 60 * 1000
-"""A producer that wrote nothing into a partition for that long is forgotten there (P4)."""
+"""Idle time after which a partition drops a producer's state (P4)."""
 MAX_IDEMPOTENT_DELIVERY_MS = PRODUCER_EXPIRY_MS // 10
-"""Longest delivery timeout of an idempotent producer: nothing it may still retry is ever forgotten (P4)."""
+"""Longest delivery timeout of an idempotent producer, so that its state outlives its retries (P4)."""
 PRODUCER_ID_BLOCK = 1_000
 """Producer ids that a broker takes from the metadata at a time."""
 
 # -- metadata ---------------------------------------------------------------------------------------------
 MAX_TOPIC_NAME = 249
-"""With "-", a partition number and a suffix the folder name stays under the 255 bytes of common filesystems."""
+"""Keeps a partition's directory name, with its number and suffix, under 255 bytes."""
 MAX_PARTITIONS_PER_TOPIC = 10_000
-"""A topic's metadata must fit a page of an answer."""
+"""A topic's metadata must fit in one response page."""
 MAX_COMMAND_BYTES = MIB
 """One metadata command; well below a Raft batch."""
 MAX_PARTITIONS_PER_CLUSTER = 100_000
 """Every broker holds the whole image in memory, about 0.5 KiB a partition, and snapshots it in one piece."""
 MAX_BROKERS = 5
-"""Brokers are fixed at cluster init: 1, 3 or 5 (REPLICATION, scope)."""
+"""The broker count is fixed at cluster init: 1, 3 or 5."""
 MAX_CONFIG_VALUE = 1_000
 """Characters of one configuration value inside a command."""
 
 # -- security ---------------------------------------------------------------------------------------------
 MAX_USER_NAME = 128
-"""Names are in every rule, log line and forwarded request."""
+"""User names appear in every ACL, log line and forwarded request."""
 MAX_ACL_PATTERN = 1_020
 """A group id in which every byte is written as four characters."""
 MAX_USERS = 10_000
-"""All of them, the tokens, rules and quotas too, are in the metadata of every broker."""
+"""Every broker holds all users, tokens, ACLs and quotas in its metadata."""
 MAX_TOKENS = 10_000
 MAX_ACLS = 10_000
-"""They are sorted by principal anew when one changes, on the event loop: a few milliseconds."""
+"""Each change re-sorts all ACLs on the event loop, which takes a few milliseconds."""
 MAX_ACLS_PER_COMMAND = 1_000
 MAX_QUOTAS = 10_000
 
@@ -143,7 +137,7 @@ MAX_INSTANCE_ID = 255
 MAX_GROUPS_PER_REQUEST = 1_000
 """Groups that one request names."""
 MAX_GROUP_MEMBERS = 1_000
-"""A group's assignment is computed in one go; more consumers than that share no topic's partitions sensibly."""
+"""A group's assignment is computed in a single step."""
 MAX_SUBSCRIBED_TOPICS = 256
 """Topics of one member."""
 MAX_ASSIGNED_PARTITIONS = 20_000
@@ -153,20 +147,19 @@ MAX_OFFSET_METADATA = 1_024
 MAX_COMMIT_ENTRIES = 5_000
 """Offsets of one command, of all its groups together."""
 MAX_OFFSETS_PARTITIONS = 64
-"""Of `__consumer_offsets`; 16 by default, fixed when it is made (O5)."""
+"""Partitions of `__consumer_offsets`; 16 by default, fixed at creation (O5)."""
 MAX_OFFSETS_PARTITION_BYTES = 16 * MIB
-"""What groups, members and offsets of one partition of it may cost in memory, counted generously: one batch can hold
-the tombstones of all."""
+"""Estimated memory for the state of one offsets partition. Tombstones for all of it fit in one batch."""
 MAX_OFFSETS_EPOCHS = 1_000
-"""Leader epochs that one partition of it remembers; the oldest run into the next."""
+"""Leader epochs per offsets partition; the oldest are merged into the next."""
 MAX_OFFSETS_TOMBSTONES = 50_000
-"""Tombstones that one partition of it keeps in the metadata; beyond it the oldest expire early."""
+"""Tombstones per offsets partition in the metadata; beyond it, the oldest expire early."""
 
 # -- raft -------------------------------------------------------------------------------------------------
 MAX_PENDING_PROPOSAL_BYTES = 16 * MIB
-"""Proposals under way on one node, with PROPOSAL_OVERHEAD each; beyond it `propose` answers BrokerBusy (RF13)."""
+"""In-flight proposals per node, including PROPOSAL_OVERHEAD; beyond it, `propose` fails with BrokerBusy (RF13)."""
 PROPOSAL_OVERHEAD = 512
-"""What a waiting proposal costs beside its command's bytes."""
+"""Memory of a pending proposal in addition to its command."""
 MAX_GROUP_BYTES = 4 * MIB
 """One fdatasync of the journal covers at most about that many bytes of commands."""
 JOURNAL_SNAPSHOT_BYTES = 8 * MIB
@@ -184,13 +177,13 @@ RAFT_DISK_MARGIN = MIB
 MAX_NODE_ID = 2**31 - 1
 """Node ids are 32-bit in metadata."""
 RAFT_HANDSHAKE_TIMEOUT_MS = 5_000
-"""TLS must be through by then, and the hello within as much again (RF15)."""
+"""Deadline for the TLS handshake, and again for the hello (RF15)."""
 RAFT_LINK_TIMEOUT_MS = 3_500
-"""A link from which nothing came for that long is dead; more than the longest election timeout."""
+"""Silence after which a link is closed; longer than the longest election timeout."""
 RAFT_LINK_IDLE_MS = 500
 """A side that sent nothing for that long sends a heartbeat, so that an idle link is known to be alive."""
 MAX_RAFT_STRANGERS = 32
-"""Connections that have not shown who they are; each costs about 40 KiB. When full the oldest gives way."""
+"""Unauthenticated peer connections, about 40 KiB each. At the limit, the oldest is evicted."""
 MAX_RAFT_HELLO = 1_024
 """Bytes of a hello frame: all that is read before the peer has been accepted."""
 MAX_RAFT_UNSENT = 16 * MIB
@@ -202,25 +195,24 @@ RAFT_BATCH_ENTRIES = 4096
 RAFT_WINDOW_BYTES = 8 * MIB
 """Entries sent to one peer and not yet received there."""
 RAFT_CHUNK_BYTES = 512 * KIB
-"""One piece of a snapshot on its way to a peer (RF9)."""
+"""One chunk of a snapshot transfer (RF9)."""
 MAX_RAFT_MESSAGE = 4 * MIB
 """One encoded message between nodes: a full append and its overhead, refused beyond that before it is parsed."""
 MAX_RAFT_FRAME = MAX_RAFT_MESSAGE + 1
-"""With the byte that says what it is."""
+"""A message and its kind byte."""
 RAFT_TAIL_BYTES = 4 * MIB
 """Entries kept in memory behind a snapshot, so that a peer that is a little behind needs no snapshot."""
 MAX_UNDURABLE_BYTES = 64 * MIB
-"""Entries that a node has taken and its disk has not: beyond it no more are taken."""
+"""Entries accepted but not yet flushed; no more are accepted beyond it."""
 
 # -- between brokers --------------------------------------------------------------------------------------
 MAX_PEER_HEAD = 5 * MIB
-"""Metadata of one message: a whole answer to a client, and who asked."""
+"""Metadata of one message: a complete client response and its principal."""
 MAX_PEER_PAYLOAD = MAX_PAYLOAD + 4 * MIB
-"""Payload of one message: a client's whole request, or a batch as large as it may be and what is known of all producers
-before it (F6)."""
+"""Payload of one message: a complete client request, or the largest batch with a producer state snapshot (F6)."""
 MAX_PEER_UNSENT = 64 * MIB
 """Bytes that wait to be sent to one broker; more frames are dropped, as a network would, and calls are refused."""
 MAX_PEER_CALLS = 4_096
-"""Calls to one broker that have no answer, and as many that one broker serves another."""
+"""In-flight calls to or from one broker."""
 MAX_PEER_CALL_BYTES = 64 * MIB
-"""Bytes of those calls; one alone may have more."""
+"""Bytes of those calls; a single call may exceed it."""
