@@ -15,7 +15,7 @@ from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_PENDING_PROPOSAL_BYTES
 from flyq.net.peer.transport import Receiver
 from flyq.raft.driver import Driver
 from flyq.raft.interfaces import FailureCallback, StateMachine
-from flyq.raft.machine_types import Boot, NoteCommit, RaftConfig, SnapshotData, Step, StepDone, StoreTerm
+from flyq.raft.machine_types import Boot, RaftConfig, SnapshotData, Step, StepDone, StoreTerm
 from flyq.raft.node import ClusterNode
 from flyq.raft.store.store import STANDALONE_TERM, StandaloneStore
 from flyq.raft.writer import ClusterWriter
@@ -39,11 +39,11 @@ class NoPeers:
 
 class _StandaloneWriter(ClusterWriter):
     def put(self, steps: Sequence[Step]) -> None:
-        """The term is not stored, and `StandaloneStore` writes the commit hint with each append."""
+        """Complete `StoreTerm` at once, because the term is not stored."""
         for step in steps:
             if isinstance(step, StoreTerm):
                 self._on_done(StepDone(step.seq, step.generation), None)
-            elif not isinstance(step, NoteCommit):
+            else:
                 self._queue.put(step)
 
 

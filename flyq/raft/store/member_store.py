@@ -29,7 +29,7 @@ from flyq.raft.machine_types import (
 )
 from flyq.raft.store.journal import RandomBytes, check_room, replace
 from flyq.raft.store.marker import encode_marker
-from flyq.raft.store.store import RaftStore
+from flyq.raft.store.store import RaftStore, rejoin_advice
 from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term, encode_term
 
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
@@ -53,11 +53,6 @@ class MemberStore(RaftStore):
         self._term_path = f"{folder}/term"
         self._whole_files.append(self._term_path)
         self._has_peers = has_peers
-        self._rejoin_advice = (
-            f"if all other brokers of the cluster are running with their metadata intact, move {folder} away (keep "
-            "it) and start this broker again: it then copies the metadata from them. Do this on one broker at a "
-            "time, and do not restore one member's directory from a backup"
-        )
 
     # -- start ------------------------------------------------------------------------------------------------
 
@@ -154,4 +149,4 @@ class MemberStore(RaftStore):
         except CorruptState as error:
             if not self._has_peers:
                 raise
-            raise CorruptState(error.message.replace(RESTORE, self._rejoin_advice)) from error
+            raise CorruptState(error.message.replace(RESTORE, rejoin_advice(self._folder))) from error

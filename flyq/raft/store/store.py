@@ -17,7 +17,7 @@ from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnly
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import RESTORE, SALT_SIZE, Entry, JournalHeader, scan
-from flyq.raft.machine_types import AppendGroup, Boot, SaveSnapshot, SnapshotData, Step
+from flyq.raft.machine_types import AppendGroup, Boot, NoteCommit, SaveSnapshot, SnapshotData, Step
 from flyq.raft.store.journal import Journal, RandomBytes, check_room, replace
 from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
@@ -56,12 +56,27 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
         )
     if standalone:
         return
-    if fs.exists(f"{data_dir}/{STANDALONE_FILE}") or (not member and _written_standalone(fs, folder)):
+    if fs.exists(f"{data_dir}/{STANDALONE_FILE}"):
         raise ConfigError(
             f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
             "without cluster.brokers, and give the cluster member a data directory of its own; see "
             "docs/internals/metadata.md#standalone-brokers"
         )
+    if not member and _written_standalone(fs, folder):
+        raise ConfigError(
+            f"{data_dir} either belongs to a standalone broker and cannot join a cluster, or to a cluster member that "
+            f"lost {folder}/term; nothing was changed. For a standalone broker, start it without cluster.brokers; see "
+            f"docs/internals/metadata.md#standalone-brokers. For a cluster member only: {rejoin_advice(folder)}"
+        )
+
+
+def rejoin_advice(folder: str) -> str:
+    """How an operator replaces a cluster member's damaged Raft directory."""
+    return (
+        f"if all other brokers of the cluster are running with their metadata intact, move {folder} away (keep it) and "
+        "start this broker again: it then copies the metadata from them. Do this on one broker at a time, and do not "
+        "restore one member's directory from a backup"
+    )
 
 
 def _written_standalone(fs: FileSystem, folder: str) -> bool:
@@ -284,5 +299,7 @@ class StandaloneStore(RaftStore):
                     self._hints.note(self.journal.end_index)
                 case SaveSnapshot():
                     self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
+                case NoteCommit():
+                    pass  # the hint was written with the append
                 case _:
                     raise ValueError(f"a standalone broker cannot store {step}")

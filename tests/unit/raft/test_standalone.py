@@ -267,3 +267,23 @@ def test_a_member_is_not_taken_for_standalone_after_a_crash_in_cluster_init(fs: 
             MemberStore(disk, FOLDER, "c", 0).initialise()
         assert MemberStore(disk, FOLDER, "c", 0).load_member().full
     assert finished
+
+
+def test_a_missing_term_file_in_term_one_is_reported_with_both_causes(fs: SimFileSystem) -> None:
+    store = MemberStore(fs, FOLDER, "c", 0)
+    store.initialise()
+    store.load_member()
+    store.execute(AppendGroup(0, 0, (Entry(1, 1, KIND_COMMAND, b"a"),)))
+    fs.unlink(f"{FOLDER}/term")
+    with pytest.raises(ConfigError, match=r"standalone broker.*cluster member that lost /data/raft/term"):
+        check_mode(fs, "/data", standalone=False)
+
+
+async def test_an_idle_node_does_not_report_a_stalled_writer(fs: SimFileSystem) -> None:
+    async with running(fs, clock=(clock := ManualClock())) as node:
+        await propose_all(node, [b"a"])
+        await node._writer.call(lambda: None)
+        for _ in range(600):
+            clock.advance(0.1)  # a larger step would count as a paused process
+            node._live().turn()
+        assert not node.status().writer_stalled
