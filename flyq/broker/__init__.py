@@ -1,1 +1,1 @@
-"""The broker: one pipeline for requests, one handler per API, admin requests to metadata commands, start and stop."""
+"""The broker: lifecycle, services, request handling, control plane and monitoring."""

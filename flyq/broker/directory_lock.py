@@ -1,4 +1,4 @@
-"""Taking the data folder at a broker's start, on a full disk too."""
+"""Lock the data directory at startup, even on a full disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a broker's life depends on."""
+"""Broker settings."""
 
 from __future__ import annotations
 

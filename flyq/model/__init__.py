@@ -1,4 +1,4 @@
-"""What every layer speaks of: ids, errors, limits, names, units, topic configuration. No I/O, no clock."""
+"""Types shared by all layers: ids, errors, limits, names, units and topic configuration. No I/O or clock."""
 
 from flyq._aliases import forward_released_names
 

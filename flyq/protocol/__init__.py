@@ -1,4 +1,4 @@
-"""The native protocol: frames, messages, API table and connections, all without I/O (DESIGN 6)."""
+"""The native protocol, without I/O: frames, messages and the API table."""
 
 from flyq._aliases import forward_released_names
 

@@ -1,14 +1,11 @@
-"""Bytes in, frames out, without I/O and with little copying.
+"""Assemble frames from received bytes, without I/O and with little copying.
 
-The shell asks `get_buffer` where the next bytes should go and tells `received(n)` how many came. Small frames are cut
-from a receive buffer that all connections of a loop share (so an idle connection owns no memory); what is left of a
-partial frame is kept by the connection. A frame of which much is missing gets memory of its exact size, into which the
-rest is received directly.
+The caller reads into `get_buffer()` and then calls `received(n)`. Small frames use a buffer shared by all connections
+of a loop, so idle connections hold no memory. Large frames are read directly into their own buffers.
 
-Invariants: sizes are checked against the limits before anything of that size is allocated; memory for a whole frame is
-taken from `budget` as soon as its size is known. When the budget has no room for it, `wanted` says how much it is: the
-shell stops reading, waits for its turn and calls `granted`. While the budget is crowded a read takes at most `_SIP`
-bytes beyond what was taken, so that many connections that begin a frame hold little.
+A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full, `wanted` is set, and
+the caller pauses reading until it can call `granted`. While the budget is crowded, a read takes at most `_SIP`
+unreserved bytes, so that many partial frames hold little memory.
 """
 
 from __future__ import annotations

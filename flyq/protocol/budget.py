@@ -1,12 +1,10 @@
-"""The memory that all connections of a broker share for requests, and the lines of those who wait for some.
+"""The request memory budget shared by all connections of a broker.
 
-Large and small frames wait in lines of their own: large frames leave a fifth of the budget to small ones, and while a
-large frame waits, small ones take that fifth only. So neither starves the other, and large frames that stall are not in
-the way of small ones. Within a line it is first come, first served.
+Large and small frames wait in separate FIFO queues. A fifth of the budget is reserved for small frames, and they use
+only that fifth while a large frame waits, so neither kind starves.
 
-A connection that waits holds the start of its frame meanwhile ("parked"). Those bytes are in `used`, but they do not
-count when memory is given out: else the starts alone could fill the budget and nobody would ever be served. They are
-bounded otherwise: while `is_crowded` a read takes little.
+A waiting connection holds the start of its frame. These parked bytes count in `used` but not against grants, or they
+could fill the budget and deadlock it. Small reads while `is_crowded` keep them bounded.
 """
 
 from __future__ import annotations

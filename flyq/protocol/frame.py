@@ -11,7 +11,7 @@
     18 payload size   u32
     22 crc            u32, CRC-32C of bytes 0-21 and the metadata
 
-The payload is outside the CRC: record batches carry their own (DESIGN 6).
+The payload is outside the CRC: record batches carry their own.
 """
 
 from __future__ import annotations
@@ -77,17 +77,17 @@ def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, at: in
     anything of the announced sizes is allocated."""
     magic, version, kind, api_key, api_version, flags, correlation, metadata, payload, crc = FRAME.unpack_from(data, at)
     if magic != MAGIC:
-        raise MalformedFrame(f"a frame starts with {MAGIC!r}, not {bytes(magic)!r}")
+        raise MalformedFrame(f"a frame must start with {MAGIC!r}, not {bytes(magic)!r}")
     if version != FRAME_VERSION:
-        raise UnsupportedVersion(f"frame version {version} is not spoken here; version {FRAME_VERSION} is")
+        raise UnsupportedVersion(f"unsupported frame version {version}; expected {FRAME_VERSION}")
     if not 1 <= kind <= 4:
-        raise MalformedFrame(f"frame kind {kind} is not known")
+        raise MalformedFrame(f"unknown frame kind {kind}")
     if flags:
-        raise MalformedFrame(f"frame flags {flags:#06x} are not known")
+        raise MalformedFrame(f"unknown frame flags {flags:#06x}")
     if metadata > max_metadata:
-        raise FrameTooLarge(f"a frame's metadata has at most {max_metadata} bytes here, not {metadata}")
+        raise FrameTooLarge(f"frame metadata can have at most {max_metadata} bytes, not {metadata}")
     if payload > max_payload:
-        raise FrameTooLarge(f"a frame's payload has at most {max_payload} bytes here, not {payload}")
+        raise FrameTooLarge(f"a frame payload can have at most {max_payload} bytes, not {payload}")
     return FrameHeader(kind, api_key, api_version, correlation, metadata, payload, crc)
 
 
@@ -96,4 +96,4 @@ def check_frame_crc(data: Buffer, header: FrameHeader, at: int = 0) -> None:
     view = memoryview(data)
     crc = crc32c(view[at : at + _CRC_AT])
     if crc32c(view[at + FRAME_SIZE : at + FRAME_SIZE + header.metadata_size], crc) != header.crc:
-        raise MalformedFrame("a frame fails its checksum")
+        raise MalformedFrame("frame checksum mismatch")

@@ -1,4 +1,4 @@
-"""Who is asking, what they may do, and the chain of request validators."""
+"""Authentication, authorization, TLS, quotas, auditing and record validation."""
 
 from flyq._aliases import forward_released_names
 

@@ -1,6 +1,4 @@
-"""Proposals to this broker's node of Raft while it leads, on a disk that may be full (S7): what lets the cluster go on
-has the ballast's room, and what gives space back; what only grows has none.
-"""
+"""Propose commands on a full disk (S7). Only those that keep the cluster running or free space may use the reserve."""
 
 from __future__ import annotations
 

@@ -1,11 +1,10 @@
-"""Consensus as handlers use it, on any broker of a cluster: proposals go to whoever leads Raft, and are answered when
-they are applied here. (A node that does not lead refuses: nothing is forwarded behind the caller's back, RF13.)
+"""Forward proposals to the Raft leader and wait until they are applied locally. Raft itself never forwards (RF13).
 
-What was surely not proposed is tried again until the deadline; where that is not sure the caller is told so
-(`OutcomeUnknown`, R6). Nobody leads for some seconds, or until the deadline: `NotAvailable`, and nothing was done.
+A command that was certainly not proposed is retried until the deadline; an uncertain one raises `OutcomeUnknown` (R6).
+If there is no leader for several seconds, `NotAvailable` is raised and nothing was done.
 
-PROPOSE: body `[1]`, payload the command; answer `[index, payload, code, message, details]`: what its proposer is told.
-BARRIER: body `[1]`; answer `[index]`: everything up to there was committed before.
+PROPOSE: body `[1]`, with the command as payload; response `[index, payload, code, message, details]`. BARRIER: body
+`[1]`; response `[index]`, which covers everything committed before the call.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ class AppliedWait:
             async with asyncio.timeout_at(deadline):
                 await future
         except TimeoutError:
-            raise RequestTimedOut("the change is accepted, but not applied on this broker yet") from None
+            raise RequestTimedOut("the change is committed, but not applied on this broker yet") from None
 
     def give_up(self, error: FlyqError) -> None:
         """Nothing more will be applied here."""
@@ -140,7 +139,7 @@ class ClusterConsensus:
 
     async def stop(self) -> None:
         """See `Consensus.stop`."""
-        self._wait.give_up(BrokerShuttingDown("the broker is stopping; the change was agreed on"))
+        self._wait.give_up(BrokerShuttingDown("the broker is stopping; the change was committed"))
         await self._node.stop()
 
     def leader(self) -> int | None:
@@ -174,7 +173,7 @@ class ClusterConsensus:
         raises `NotAvailable` (nobody leads, nothing was done) and `RequestTimedOut` (it took effect, and is not
         applied here yet)."""
         if len(command) > MAX_COMMAND_BYTES:
-            raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(command)}")
+            raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(command)}")
         deadline = _deadline(deadline)
 
         async def here() -> Applied:
@@ -189,8 +188,8 @@ class ClusterConsensus:
             applied = await self._ask(here, there, deadline, _NOTHING_DONE)
         except (*_NOT_KNOWN, TimeoutError) as error:
             raise OutcomeUnknown(
-                f"no answer came in time from the leader of the metadata ({error or 'it took too long'}); it is not "
-                "known whether the command took effect: read the state again"
+                f"the controller did not respond ({error or 'timed out'}); it is not known whether the command took "
+                "effect: check the current state"
             ) from error
         if isinstance(applied.result, Reply):
             await self._wait.until(applied.index, deadline)
@@ -213,7 +212,7 @@ class ClusterConsensus:
         try:
             index = await self._ask(here, there, deadline, (*_NOTHING_DONE, *_NOT_KNOWN))
         except TimeoutError:
-            raise NotAvailable("the leader of the metadata did not answer in time; nothing was done") from None
+            raise NotAvailable("the controller did not respond in time; nothing was done") from None
         await self._wait.until(index, deadline)
         return self.applied_index()
 
@@ -227,7 +226,7 @@ class ClusterConsensus:
         """Ask the leader, and on `again` whoever leads next."""
         loop = asyncio.get_running_loop()
         gives_up = min(deadline, loop.time() + PATIENCE_SECONDS)
-        pause, reason = FIRST_PAUSE, "no leader is known"
+        pause, reason = FIRST_PAUSE, "none has been elected"
         while True:
             leader = await self._led(gives_up)
             if leader is not None:
@@ -239,8 +238,8 @@ class ClusterConsensus:
                     reason = f"broker {leader}: {error.message}"
             if loop.time() + pause >= gives_up:
                 raise NotAvailable(
-                    f"the cluster's metadata cannot be changed now: nobody could be asked who leads it ({reason}); "
-                    "nothing was done"
+                    f"the cluster's metadata cannot be changed now: no controller is available ({reason}); nothing "
+                    "was done"
                 )
             await asyncio.sleep(pause)
             pause = min(2 * pause, LONGEST_PAUSE)
@@ -261,14 +260,16 @@ class ClusterConsensus:
         """PROPOSE: only where Raft is led. Raises as the node's `propose`."""
         _decode(body, 1)
         if len(payload) > MAX_COMMAND_BYTES:
-            raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(payload)}")
+            raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(payload)}")
         try:
             applied = await self.propose_here(bytes(payload))
         except asyncio.CancelledError:  # the network stops: the command is on its way all the same
-            raise OutcomeUnknown("the broker stopped before the command was confirmed; read the state again") from None
+            raise OutcomeUnknown(
+                "the broker stopped before the command was confirmed; check the current state"
+            ) from None
         outcome = applied.result
         if not isinstance(outcome, Outcome):
-            raise FlyqError(f"a metadata command gave {type(outcome).__name__}")
+            raise FlyqError(f"a metadata command returned an unexpected {type(outcome).__name__}")
         reply = outcome.reply
         return cbor.encode([applied.index, reply.payload, reply.code, reply.message, reply.details]), ()
 
@@ -308,13 +309,13 @@ def _decode(body: bytes, size: int) -> list[Any]:
     """An array of `size`. Raises `MalformedCbor`, `InvalidRequest`."""
     fields = cbor.decode(body)
     if type(fields) is not list or len(fields) != size:
-        raise InvalidRequest(f"a call about consensus, or its answer, is an array of {size}")
+        raise InvalidRequest(f"a consensus request or response must be an array of {size} items")
     return fields
 
 
 def _index_of(value: object) -> int:
     if type(value) is not int or not 0 <= value < 2**62:
-        raise InvalidRequest(f"{str(value)[:40]} is no index")
+        raise InvalidRequest(f"{str(value)[:40]} is not a valid index")
     return value
 
 
@@ -323,7 +324,7 @@ def _decode_proposed(body: bytes) -> Applied:
     try:
         index, payload, code, message, details = _decode(body, 5)
         if type(payload) is not dict or type(code) is not int or type(message) is not str or type(details) is not dict:
-            raise InvalidRequest("the answer to a proposal names index, payload, code, message and details")
+            raise InvalidRequest("a proposal response must contain index, payload, code, message and details")
         return Applied(_index_of(index), Reply(payload, code, message, details))
     except (InvalidRequest, MalformedCbor) as error:
-        raise OutcomeUnknown(f"the answer cannot be read: {error.message}") from error
+        raise OutcomeUnknown(f"malformed response: {error.message}") from error

@@ -1,4 +1,4 @@
-"""A broker among others: its node of Raft, its heartbeats, and the network to its peers (B1, B4, B5)."""
+"""The control plane of a cluster member: its Raft node, heartbeats and peer network (B1, B4, B5)."""
 
 from __future__ import annotations
 
@@ -169,22 +169,23 @@ class ClusterControlPlane(ControlPlane):
         away = [peer for peer in self._others if not self._parts.network.connected(peer)]
         if not self._in_majority():
             reasons.append(
-                f"this broker is in touch with {len(self._others) - len(away)} of {len(self._others)} others, not with "
-                f"{', '.join(map(str, away))}: fewer than a majority agree on nothing"
+                f"no quorum: this broker is connected to {len(self._others) - len(away)} of {len(self._others)} other "
+                f"brokers (unreachable: {', '.join(map(str, away))})"
             )
         if self._started and not self._node.status().full:
             reasons.append(
-                "its part of the metadata is being fetched from the others: it was lost, or is too old; all of them "
-                "must answer for that; if one is gone for good, see docs/runbook.md#no-controller"
+                "local metadata is missing or outdated; waiting for all other brokers to restore it. For a new "
+                "cluster, use the data directory made by `flyq admin cluster init`; if a broker is permanently lost, "
+                "see docs/runbook.md#no-controller"
             )
         if not self._joined:
             reason = self._registrar.reason if self._registrar is not None else "its logs are being recovered"
             return [*reasons, f"the broker is not registered in the cluster: {reason}"]
         image = self.machine.image
         if self._me in image.fenced:
-            reasons.append("the cluster counts this broker as gone: its heartbeats did not reach the metadata's leader")
+            reasons.append("this broker is fenced: its heartbeats did not reach the controller")
         elif self._lease is not None and not self._lease.held(self._context.clock.monotonic()):
-            reasons.append("the metadata's leader does not answer this broker's heartbeats")
+            reasons.append("the controller is not responding to this broker's heartbeats")
         return reasons
 
     def links(self) -> Links:
@@ -214,7 +215,10 @@ class ClusterControlPlane(ControlPlane):
         try:
             await self._propose(encode_command(fence), timeout)
         except FlyqError as error:
-            _log.warning("the others will notice by themselves that this broker is gone: %s", error.message)
+            _log.warning(
+                "controlled shutdown failed; the controller will fence this broker when its session expires: %s",
+                error.message,
+            )
 
     async def stop(self) -> None:
         """See `ControlPlane`."""

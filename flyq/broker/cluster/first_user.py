@@ -1,7 +1,6 @@
-"""The first command of a cluster that asks who everybody is: its first user, who may do everything.
+"""Create the first superuser of a secured cluster. The broker serves no requests until that is applied.
 
-The broker serves nobody before that is applied here, so there is no moment at which strangers could do anything. All
-brokers of a new cluster propose the same; the first one counts, and later starts find it done.
+All brokers of a new cluster propose the same command. Only the first takes effect.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSyste
     while not _is_set(control_plane):
         level = control_plane.machine.image.feature_level
         await _try(control_plane, SetFeatureLevel(SECURITY_LEVEL) if level < SECURITY_LEVEL else switch)
-    _log.info("the cluster asks who everybody is; its first user is %s", name)
+    _log.info("authentication is enabled; the first user is %s", name)
     return name
 
 

@@ -1,11 +1,9 @@
-"""Who lives (B5): this broker's heartbeats to Raft's leader, and, while this node leads Raft, the judgement of all
-brokers' heartbeats, and leadership given back to first replicas (M8).
+"""Send heartbeats and, on the controller, fence silent brokers (B5) and elect preferred leaders (M8).
 
-One timer. A judge whose own tick came late (the process was stopped, the loop was busy) first hears for a while what
-has arrived meanwhile, then judges with every session extended by all that time. Heartbeats are answered only while this
-node leads Raft for certain: an answer holds the lease of the sender (L9).
+If the controller's own timer fires late, it first processes queued heartbeats and extends every session by the delay.
+It responds only while certain that it leads Raft, because a response renews the sender's lease (L9).
 
-BEAT: body `[1, number, incarnation, applied index]`; the answer is `[number]`.
+BEAT: body `[1, number, incarnation, applied index]`; response `[number]`.
 """
 
 from __future__ import annotations
@@ -162,7 +160,7 @@ class Membership:
         """BEAT. Raises `NotLeader`, `MalformedCbor`, `InvalidRequest`."""
         beat = decode_beat(body)
         if not self._heard(peer, beat, self._clock.monotonic()):
-            raise NotLeader("this broker does not lead the cluster's metadata for certain")
+            raise NotLeader("this broker is not the confirmed controller")
         answered: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
         answered.set_result((cbor.encode([beat.number]), ()))
         return answered
@@ -204,8 +202,8 @@ def decode_beat(body: bytes) -> Beat:
     """Raises `MalformedCbor`, `InvalidRequest`."""
     fields: Any = cbor.decode(body)
     if type(fields) is not list or len(fields) != 4 or fields[0] != VERSION:
-        raise InvalidRequest("a heartbeat is an array of version 1, number, incarnation and applied index")
+        raise InvalidRequest("a heartbeat must be an array of version 1, number, incarnation and applied index")
     for value in fields:
         if type(value) is not int or not 0 <= value < 2**62:
-            raise InvalidRequest(f"{str(value)[:40]} cannot stand in a heartbeat")
+            raise InvalidRequest(f"invalid heartbeat field {str(value)[:40]}")
     return Beat(*fields[1:])

@@ -1,7 +1,6 @@
-"""Every change of metadata on its way to the parts of this broker, in order: by one command, or (after a snapshot of
-Raft's leader took its place) everything that is different.
+"""Deliver metadata changes, from commands or installed snapshots, to the broker's components in order.
 
-Two changes end the broker: a feature level that it does not know (M9), and another process that registered as it (B1).
+The broker stops on an unsupported feature level (M9), or when another process registers with its id (B1).
 """
 
 from __future__ import annotations
@@ -103,8 +102,8 @@ class MetadataWatch:
         if broker_id == self._broker_id and life is not None and now.incarnation > life.incarnation:
             self._on_fatal(
                 FlyqError(
-                    f"another process has registered as broker {broker_id} (incarnation {now.incarnation}, this one is "
-                    f"{life.incarnation}): two brokers must not share an id; this one ends"
+                    f"another process has registered as broker {broker_id} (incarnation {now.incarnation}, this one "
+                    f"is {life.incarnation}): two brokers must not share an id; stopping"
                 )
             )
 
@@ -113,6 +112,6 @@ def check_level(image: MetadataImage) -> None:
     """M9. Raises `NodeMustEnd`."""
     if image.feature_level > LEVEL:
         raise NodeMustEnd(
-            f"the cluster is at feature level {image.feature_level}, FlyQ {__version__} knows levels up to {LEVEL}: "
-            "start a newer version here; nothing beyond was applied"
+            f"the cluster is at feature level {image.feature_level}, but FlyQ {__version__} supports levels up to "
+            f"{LEVEL}: upgrade this broker; no later metadata was applied"
         )

@@ -1,4 +1,4 @@
-"""What comes from other brokers, to whoever it is for: frames to the partitions, calls to who serves their method."""
+"""Dispatch frames from other brokers to replication, and calls to their method handlers."""
 
 from __future__ import annotations
 
@@ -59,5 +59,5 @@ class PeerDispatcher:
         if handler is not None:
             return handler(peer, body, payload)
         if method in Method._value2member_map_:
-            raise NotReady("the broker is starting: it takes no such calls yet; retry shortly")
-        raise UnsupportedVersion(f"this broker does not know calls of method {method}: it may be of an older version")
+            raise NotReady("the broker is starting; retry shortly")
+        raise UnsupportedVersion(f"this broker does not support method {method}; it may run an older version")

@@ -1,8 +1,8 @@
-"""Whose producer ids are: ids would be small numbers, and a batch with somebody else's would count as one of his.
+"""Bind producer ids to principals.
 
-His next batch of the same sequence would then be taken for a copy: acknowledged, and not in the log. So where everybody
-has a name an id is a number that nobody ever had (P1) under a tag that the cluster makes of it, of its owner and of its
-secret. Any leader can tell whose an id is, at any time: there is nothing to remember, and nothing to lose.
+A batch sent under another user's id would make that user's next batch look like a duplicate: acknowledged, but not
+stored. With authentication enabled, an id therefore combines a unique number (P1) with a tag derived from the number,
+the owner and the cluster secret. Any leader can verify it without stored state.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def id_for(number: int, principal: str, image: MetadataImage) -> int:
     if not have_owners(image):
         return number
     if number >= _NUMBERS:
-        raise InvalidRequest("all producer ids are used up")
+        raise InvalidRequest("producer ids are exhausted")
     text = b"producer %d %s" % (number, principal.encode())
     tag = blake2b(text, key=image.security.secret, digest_size=_TAG_BYTES).digest()
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
@@ -51,4 +51,4 @@ def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, imag
     for _, header in batches:
         producer_id = header.producer_id
         if producer_id >= 0 and number_of(producer_id, principal, image) is None:
-            raise FencedProducer(f"producer id {producer_id} was not given to {principal}; ask for a new one")
+            raise FencedProducer(f"producer id {producer_id} was not issued to {principal}; request a new one")

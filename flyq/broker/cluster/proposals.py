@@ -1,4 +1,4 @@
-"""Commands that nobody waits for (R6): what came of them is seen in metadata, and who wanted one asks again."""
+"""Background proposals (R6). Callers observe the outcome in metadata and propose again if needed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operators see of Raft on this broker, and how leadership is given to another node."""
+"""Report this broker's Raft state and transfer Raft leadership."""
 
 from __future__ import annotations
 
@@ -75,10 +75,10 @@ class SingleRaft:
         """See `RaftView`: there is nobody else."""
         if target is not None and target != self._consensus.node_id:
             raise UnknownBroker(
-                f"broker {target} has no vote in Raft; broker {self._consensus.node_id} is its only node"
+                f"broker {target} is not a Raft voter; broker {self._consensus.node_id} is the only node"
             )
         if target is None:
-            raise InvalidRequest("Raft has one node here: nobody else can lead")
+            raise InvalidRequest("cannot transfer leadership: Raft has only one node")
         return target
 
     async def transfer(self, target: int | None, timeout: float) -> int:
@@ -128,19 +128,21 @@ class NodeRaft:
         machine = self._machine()
         if target is not None and target != machine.id and target not in machine.others:
             voters = ", ".join(map(str, sorted((machine.id, *machine.others))))
-            raise UnknownBroker(f"broker {target} has no vote in Raft; the voters are {voters}")
+            raise UnknownBroker(f"broker {target} is not a Raft voter; the voters are {voters}")
         if machine.role is not Role.LEADER:
             leader = machine.leader
-            told = "nobody leads Raft now" if leader is None else f"broker {leader} leads Raft"
+            told = "Raft has no leader" if leader is None else f"broker {leader} leads Raft"
             raise NotLeader(f"{told}, not broker {machine.id}", {} if leader is None else {"leader": leader})
         if target == machine.id:
             return target
         # who is connected and no stranger to the log may follow (RF8)
         able = {node: p.match for node, p in machine.progress.items() if not p.rejoin and machine.peers[node].life}
         if target is not None and target not in able:
-            raise NotAvailable(f"broker {target} cannot lead Raft now: it is not connected to the leader, or rejoins")
+            raise NotAvailable(
+                f"broker {target} cannot lead Raft now: it is not connected to the leader, or is rejoining"
+            )
         if not able:
-            raise NotAvailable("no other node is connected to the Raft leader: nobody can take over")
+            raise NotAvailable("cannot transfer leadership: no other node is connected to the Raft leader")
         return target if target is not None else max(able, key=lambda node: (able[node], -node))
 
     async def transfer(self, target: int | None, timeout: float) -> int:
@@ -155,7 +157,7 @@ class NodeRaft:
             async with asyncio.timeout(timeout):
                 await driver.until(lambda: machine.leader is not None and machine.term > term)
         except TimeoutError:
-            raise RequestTimedOut("no other node took over in time; look at the state of Raft") from None
+            raise RequestTimedOut("no other node took over in time; check the Raft status") from None
         leader = machine.leader
         if leader is None:
             raise NotAvailable("the broker stopped before another node took over")

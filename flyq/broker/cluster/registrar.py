@@ -1,8 +1,4 @@
-"""B1: a broker's life counts once its Register is applied here; until then it is proposed, and proposed again.
-
-`flyq.replica.liveness.registration.Registration` says what to do next; here is what waits for consensus and for the
-disk.
-"""
+"""Propose this incarnation's Register command until it is applied locally (B1), as directed by `Registration`."""
 
 from __future__ import annotations
 
@@ -47,7 +43,7 @@ class BrokerRegistrar:
         on_raised: Callable[[BrokerLife], None] = lambda life: None,
         patient: bool = True,
     ) -> None:
-        self.reason = "it has not asked to be registered yet"
+        self.reason = "registration has not started"
         self._logs = logs
         self._broker_id = broker_id
         self._image = image
@@ -70,12 +66,12 @@ class BrokerRegistrar:
             level=LEVEL,
         )
         registration.raised(life.incarnation, life.nonce, life.tried)
-        self.reason = "nobody has confirmed it yet"
+        self.reason = "waiting for the controller's confirmation"
         while (stage := registration.stage(self._image(), self._clock.monotonic())) is not Stage.DONE:
             if stage is Stage.RAISE:
                 _log.warning(
-                    "the cluster knows a later life of broker %d, number %d: this data folder is an older copy, or a "
-                    "new one; what it lacks is fetched from the others",
+                    "the cluster has a later incarnation of broker %d, number %d: this data directory is outdated or "
+                    "new; missing data will be fetched from other brokers",
                     self._broker_id, registration.above,
                 )  # fmt: skip
                 await self._write(partial(self._logs.raise_incarnation, registration.above))
@@ -85,7 +81,7 @@ class BrokerRegistrar:
                 await self._try(registration)
             else:
                 await asyncio.sleep(WAIT_SECONDS)
-        self.reason = "it notes that it is"
+        self.reason = "saving the registration to disk"
         await self._write(self._logs.mark_registered)
 
     async def _write(self, note: Callable[[], None]) -> None:
@@ -123,4 +119,4 @@ class BrokerRegistrar:
     def _wait_for(self, error: FlyqError) -> None:
         if error.message != self.reason:
             self.reason = error.message
-            _log.warning("the broker cannot be registered yet: %s", error.message)
+            _log.warning("waiting to register: %s", error.message)

@@ -1,7 +1,7 @@
-"""Drives the group machines of one broker: heartbeats and commits in, answers out, commands to consensus, time.
+"""Connect the group state machines to requests, consensus and timers, on the event loop.
 
-Owner: the event loop. What the coordinator proposes is seen in metadata; a refusal goes back to it. Commits of all
-groups that reach this broker share commands (O1), whoever coordinates them.
+The coordinator sees accepted proposals in metadata and is notified of rejections. Offset commits of all groups are
+batched into shared commands (O1), whichever broker coordinates them.
 """
 
 from __future__ import annotations
@@ -222,7 +222,7 @@ class GroupDriver:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             self._loop.call_exception_handler(
-                {"message": "a proposal of a group's coordinator failed", "exception": task.exception(), "task": task}
+                {"message": "a group coordinator's proposal failed", "exception": task.exception(), "task": task}
             )
 
     async def stop(self) -> None:
@@ -232,7 +232,7 @@ class GroupDriver:
         self._forget_timer()
         _settle(self._commits.give_up())
         for answer in [answer for answer in self._asked if not answer.done()]:
-            answer.set_exception(BrokerShuttingDown("the broker stops; ask for the group's coordinator again"))
+            answer.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""Consumer groups on one broker: coordinator, commits, and logs of committed offsets, in step with metadata."""
+"""Keep the group coordinator, offset commits and offsets logs up to date with metadata."""
 
 from __future__ import annotations
 

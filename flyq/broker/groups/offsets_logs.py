@@ -1,7 +1,6 @@
-"""The logs of `__consumer_offsets` on this broker (O5): what metadata computes is appended, in its order, by the engine
-of every log; a log that cannot follow, is damaged or has grown old is written anew from the state, which has all of it.
+"""Write the local `__consumer_offsets` logs from metadata (O5). A lagging, corrupt or old log is rebuilt from it.
 
-Nothing waits for these logs: a commit is durable in Raft's journal.
+Commits do not wait for these logs, because they are durable in the Raft journal.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ class OffsetsLogs:
             try:
                 await self._open(image.groups)
             except (StorageFull, PartitionOffline) as error:  # retried; other partitions are served meanwhile
-                _log.warning("the logs of committed offsets cannot be created yet: %s", error.message)
+                _log.warning("the offsets logs cannot be created yet: %s", error.message)
             if self._stale or self._queue or not self.partitions:
                 self._changed.set()
         self._task = asyncio.get_running_loop().create_task(self._write_on(), name="flyq-offsets")
@@ -86,7 +85,7 @@ class OffsetsLogs:
         """The partition, if it is one of these. Raises `NotReady` while the logs of a new topic are made."""
         found, groups = self.partitions.get(partition_id), self._groups
         if found is None and groups is not None and partition_id.topic_id == groups.topic_id and not self.partitions:
-            raise NotReady(f"the logs of {OFFSETS_TOPIC} are being made: retry shortly")
+            raise NotReady(f"the logs of {OFFSETS_TOPIC} are being created; retry shortly")
         return found
 
     def _show_epoch(self, topic_id: int, number: int) -> None:
@@ -153,10 +152,10 @@ class OffsetsLogs:
                 return
             except StorageFull as error:
                 self._context.met_full_disk()
-                _log.warning("the log of committed offsets waits for room: %s", error.message)
+                _log.warning("an offsets log is waiting for disk space: %s", error.message)
                 asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)
             except FlyqError as error:
-                _log.error("the log of committed offsets could not be written: %s", error.message)
+                _log.error("an offsets log could not be written: %s", error.message)
                 asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)
 
     async def _write(self) -> None:

@@ -1,5 +1,4 @@
-"""A partition of `__consumer_offsets` as readers see it: like any other, but nobody writes it, and every broker has it
-whole (O5)."""
+"""A read-only partition of `__consumer_offsets`. Every broker has a full replica (O5)."""
 
 from __future__ import annotations
 
@@ -90,17 +89,17 @@ class OffsetsPartition:
 
     def rebuild_indexes(self) -> int:
         """Raises `InternalTopic`."""
-        raise InternalTopic(f"topic {self.topic} is FlyQ's own; its logs and indexes are written anew when they must")
+        raise InternalTopic(f"topic {self.topic} is internal; its logs and indexes are rebuilt automatically")
 
     def produce(
         self, data: memoryview, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
     ) -> asyncio.Future[object]:
         """Raises `InternalTopic`."""
-        raise InternalTopic(f"topic {self.topic} is FlyQ's own; offsets are committed, not produced")
+        raise InternalTopic(f"topic {self.topic} is internal; commit offsets instead of producing to it")
 
     async def delete_records(self, before_offset: int) -> int:
         """Raises `InternalTopic`."""
-        raise InternalTopic(f"topic {self.topic} is FlyQ's own; its records expire by themselves")
+        raise InternalTopic(f"topic {self.topic} is internal; its records expire automatically")
 
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
@@ -140,20 +139,20 @@ class OffsetsPartition:
         start, watermark = self.log.log_start_offset, self.log.high_watermark
         if not start <= offset <= watermark:
             raise OffsetOutOfRange(
-                f"partition {self.id.partition} of {self.topic} has the offsets {start} to {watermark}",
+                f"partition {self.id.partition} of {self.topic} has offsets {start} to {watermark}",
                 {"start": start, "end": watermark},
             )
         return watermark
 
     def _harmed(self, error: CorruptLog) -> NotReady:
         """The state has everything: the log is written anew."""
-        _log.warning("a log of committed offsets is written anew: %s", error.message)
+        _log.warning("rebuilding an offsets log: %s", error.message)
         self.rebuilding = True
         self._rebuild()
         return self._not_ready()
 
     def _not_ready(self) -> NotReady:
-        return NotReady(f"partition {self.id.partition} of {self.topic} is being written anew; retry shortly")
+        return NotReady(f"partition {self.id.partition} of {self.topic} is being rebuilt; retry shortly")
 
     def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
         """See `ServedPartition`."""

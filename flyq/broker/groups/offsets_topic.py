@@ -1,4 +1,4 @@
-"""`__consumer_offsets` as metadata shows a topic."""
+"""Topic metadata for `__consumer_offsets`."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Is the broker alive, ready, healthy: always with the reasons.
+"""Liveness, readiness and health checks, with reasons.
 
-- alive: the process can answer and has not met an error after which it must end (S3);
-- ready: it has started, is not stopping, knows a leader of the metadata, counts as a live part of its cluster, and so
-  takes requests;
-- healthy: ready, and nothing needs somebody's attention (partitions offline, disk nearly full).
+Alive: no fatal error has occurred (S3). Ready: started, not stopping, not fenced, and a controller is known. Healthy:
+ready, with no problem such as an offline partition or a nearly full disk.
 """
 
 from __future__ import annotations
@@ -51,11 +49,11 @@ def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: b
     """What every health page says of who gets in. `enforced`: the cluster asks who everybody is."""
     found = []
     if exposed:
-        found.append("clients of other machines reach this broker in plain text (listen.insecure)")
+        found.append("remote clients connect in plain text (listen.insecure)")
     if peers_exposed:
-        found.append("whoever reaches this broker's peer ports can say that he is a broker (peer.insecure)")
+        found.append("anyone who can reach the peer ports can impersonate a broker (peer.insecure)")
     if reachable and not enforced:
-        found.append("whoever reaches this broker from another machine can do everything: no rules are enforced")
+        found.append("remote clients have full access: ACLs are not enforced")
     return found
 
 
@@ -71,7 +69,7 @@ class Reason(NamedTuple):
 
 def not_alive(facts: HealthFacts) -> list[Reason]:
     """Reasons to restart the process; empty = alive."""
-    return [Reason(reasons.BROKER_FAILED, f"the broker stops: {facts.failure}")] if facts.failure else []
+    return [Reason(reasons.BROKER_FAILED, f"the broker is stopping: {facts.failure}")] if facts.failure else []
 
 
 def not_ready(facts: HealthFacts) -> list[Reason]:
@@ -83,7 +81,7 @@ def not_ready(facts: HealthFacts) -> list[Reason]:
         more = "" if facts.apart else ": its logs are being recovered"
         found.append(Reason(reasons.BROKER_STARTING, f"the broker is starting{more}"))
     elif facts.leader is None:
-        found.append(Reason(reasons.NO_CONTROLLER, "no broker leads the metadata"))
+        found.append(Reason(reasons.NO_CONTROLLER, "no controller is elected"))
     return [*found, *(Reason(reasons.BROKER_APART, reason) for reason in facts.apart)]
 
 

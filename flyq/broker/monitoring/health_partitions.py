@@ -1,7 +1,7 @@
-"""Why a partition is unhealthy: a pure judgement over the metadata and what its leader knows of the followers.
+"""Diagnose a partition from metadata and its followers' progress. No I/O.
 
-Kinds, the worst first: `offline` (its leader cannot serve it), `leaderless`, `under-min-isr` (acks=all cannot be
-written), `under-replicated` (a replica is not in sync), `follower-lag` (one that counts as in sync is falling behind).
+In decreasing severity: `offline` (the leader cannot serve it), `leaderless`, `under-min-isr` (acks=all fails),
+`under-replicated`, `follower-lag` (an in-sync replica is falling behind).
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def partition_problems(
     """Everything that is wrong with a partition, the worst first; empty = healthy. `min_insync` is its M (M0), `lags`
     what its leader knows, `offline` why this broker, its leader, cannot serve it."""
     known = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
-    found = [Problem(OFFLINE, f"broker {state.leader} leads it and cannot serve it: {offline}")] if offline else []
+    found = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
     if state.leader is None:
         return [*found, Problem(LEADERLESS, why_leaderless(image, state))]
     missing = [replica for replica in state.replicas if replica not in state.isr]
@@ -63,7 +63,7 @@ def partition_problems(
         progress = known.get(replica)
         if progress is not None and progress.lag_records > 0 and progress.caught_up_seconds > lag_seconds:
             behind = f"{_records(progress.lag_records)} behind, for {progress.caught_up_seconds:.1f} s"
-            found.append(Problem(FOLLOWER_LAG, f"broker {replica} counts as in sync and is {behind}"))
+            found.append(Problem(FOLLOWER_LAG, f"broker {replica} is in the ISR but {behind}"))
     return found
 
 
@@ -73,7 +73,7 @@ def _why_not_in_sync(image: MetadataImage, replica: int, progress: FollowerProgr
     if progress is None or progress.matched < 0:
         return f"broker {replica} is not in sync"
     if progress.lag_records <= 0:
-        return f"broker {replica} has caught up and is about to be in sync"
+        return f"broker {replica} has caught up and is rejoining the ISR"
     return f"broker {replica} is not in sync, {_records(progress.lag_records)} behind"
 
 

@@ -1,6 +1,4 @@
-"""Numbers of the partitions that this broker has, told when somebody reads the metrics: logs, followers, indexes,
-compaction. What needs a lock or many steps is looked at in a worker before.
-"""
+"""Collect log, follower, index and compaction metrics at scrape time. Slow or locking reads run in a worker thread."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker's last minutes in numbers: what was counted between two looks at the metrics, as a pure difference."""
+"""Compute recent rates and quantiles from the difference between two metric snapshots."""
 
 from __future__ import annotations
 

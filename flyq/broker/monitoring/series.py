@@ -1,4 +1,4 @@
-"""One series for each partition, or one for each topic: a metric's numbers as they are gathered."""
+"""Aggregate a metric's samples by partition or by topic."""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ async def test_who_reads_them_before_they_are_made_is_told_to_wait(monkeypatch: 
         await join(connection)
         groups = broker.core.image.groups
         assert groups is not None
-        with pytest.raises(NotReady, match="being made"):
+        with pytest.raises(NotReady, match="being created"):
             await read_log(connection, groups.topic_id, 0)
         may_open.set()
         await logs_follow(connection, lambda: broker.core.image)
@@ -113,7 +113,7 @@ async def test_a_broker_starts_without_room_for_them(
         assert await fetch_offsets(connection, b"g") == {key: 1}
         member.use(connection)
         assert not (await member.commit((*key, 2)))[0].error
-        assert "logs of committed offsets cannot be created yet: the disk is full" in caplog.text
+        assert "offsets logs cannot be created yet: the disk is full" in caplog.text
         broker.core._room.look()
         await logs_follow(connection, lambda: broker.core.image)
 

@@ -169,8 +169,8 @@ async def test_a_minority_says_why_it_cannot_serve(trio: Trio) -> None:
     async with trio.client() as client:
         await client.admin.create_topics({"orders": {"num_partitions": 1}})
     await trio.stop(2, 3, clean=False)
-    await trio.until(lambda: "no broker leads the metadata" in trio.reasons(1), "no leader")
-    assert "in touch with 0 of 2 others, not with 2, 3: fewer than a majority" in trio.reasons(1)
+    await trio.until(lambda: "no controller is elected" in trio.reasons(1), "no leader")
+    assert "no quorum: this broker is connected to 0 of 2 other brokers (unreachable: 2, 3)" in trio.reasons(1)
     async with trio.client(1) as client:
         with pytest.raises(NotAvailable, match="nothing was done"):
             await client.admin.create_topics({"lost": {"num_partitions": 1}}, timeout_ms=300)
@@ -183,7 +183,7 @@ async def test_a_broker_that_cannot_join_says_why_and_can_be_stopped(trio: Trio)
     starting = asyncio.ensure_future(trio.start(1))
     await trio.until(lambda: 1 in trio.running and trio.running[1]._core is not None, "a start")
     await trio.until(lambda: "not registered in the cluster: " in trio.reasons(1), "a reason")
-    with pytest.raises(NotReady, match="in touch with 0 of 2 others"):
+    with pytest.raises(NotReady, match="connected to 0 of 2 other brokers"):
         trio.running[1].core.handle(None)  # type: ignore[arg-type]
     assert not starting.done()
     starting.cancel()

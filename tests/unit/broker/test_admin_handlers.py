@@ -362,7 +362,7 @@ async def test_raft_of_one(world: Any, ask: Any) -> None:
     assert (found.role, found.leader, found.applied, found.has_lease) == ("leader", 1, 1, True)
     assert [(v.node_id, v.matched) for v in found.voters] == [(1, 1)]
     assert told(await ask(TransferRaftHandler, c.TransferRaftRequest(1))).leader == 1
-    with pytest.raises(e.InvalidRequest, match="nobody else"):
+    with pytest.raises(e.InvalidRequest, match="only one node"):
         await ask(TransferRaftHandler, c.TransferRaftRequest())
-    with pytest.raises(e.UnknownBroker, match="broker 1 is its only node"):
+    with pytest.raises(e.UnknownBroker, match="broker 1 is the only node"):
         await ask(TransferRaftHandler, c.TransferRaftRequest(2))

@@ -220,7 +220,7 @@ async def test_other_errors_are_the_callers(error: FlyqError) -> None:
 async def test_nobody_leads_until_the_deadline() -> None:
     pair = Pair()
     pair.node.known.clear()
-    with pytest.raises(NotAvailable, match=r"no leader is known.*nothing was done"):
+    with pytest.raises(NotAvailable, match=r"none has been elected.*nothing was done"):
         await pair.consensus.propose(b"x", soon(0.02))
     with pytest.raises(NotAvailable):
         await pair.consensus.barrier(soon(0.02))
@@ -237,7 +237,7 @@ async def test_patience_ends_before_a_far_deadline(monkeypatch: pytest.MonkeyPat
 
 async def test_applied_elsewhere_and_not_here_is_a_time_out() -> None:
     pair = Pair()
-    with pytest.raises(RequestTimedOut, match="accepted, but not applied on this broker yet"):
+    with pytest.raises(RequestTimedOut, match="committed, but not applied on this broker yet"):
         await pair.consensus.propose(b"x", soon(0.02))
 
 
@@ -260,7 +260,7 @@ async def test_the_end_of_the_node_ends_every_wait() -> None:
     task = asyncio.ensure_future(pair.consensus.propose(b"x", soon()))
     await asyncio.wait([task], timeout=0.02)
     await pair.consensus.stop()
-    with pytest.raises(BrokerShuttingDown, match="was agreed on"):
+    with pytest.raises(BrokerShuttingDown, match="was committed"):
         await task
     pair.node.known.clear()
     pair.node.leads = None

@@ -138,7 +138,7 @@ def test_an_unknown_level_ends_the_node_before_anybody_acts_on_it() -> None:
     other.machine.image = other.machine.image.with_feature_level(2, LEVEL + 1)
     other.index = 2
     with pytest.raises(
-        NodeMustEnd, match=rf"feature level {LEVEL + 1}, FlyQ .* knows levels up to {LEVEL}: start a newer"
+        NodeMustEnd, match=rf"feature level {LEVEL + 1}, but FlyQ .* supports levels up to {LEVEL}: upgrade"
     ):
         world.install(other)
     assert world.told == []

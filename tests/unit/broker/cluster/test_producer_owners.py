@@ -36,7 +36,7 @@ def test_an_id_is_good_for_its_owner_only() -> None:
     assert ann != bob and number_of(ann, "User:ann", SECURE) == 5
     check_owner(batches(ann, -1), "User:ann", SECURE)
     for made_up in (bob, 5, ann + 1, ann + 2**PRODUCER_NUMBER_BITS):
-        with pytest.raises(FencedProducer, match="not given to User:ann; ask for a new one"):
+        with pytest.raises(FencedProducer, match="not issued to User:ann; request a new one"):
             check_owner(batches(ann, made_up), "User:ann", SECURE)
 
 
@@ -48,7 +48,7 @@ def test_the_form_of_an_id_stays() -> None:
 
 def test_there_is_an_end() -> None:
     id_for(2**PRODUCER_NUMBER_BITS - 1, "User:ann", SECURE)
-    with pytest.raises(InvalidRequest, match="used up"):
+    with pytest.raises(InvalidRequest, match="exhausted"):
         id_for(2**PRODUCER_NUMBER_BITS, "User:ann", SECURE)
 
 

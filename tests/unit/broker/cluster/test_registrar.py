@@ -92,7 +92,7 @@ async def test_a_life_is_registered_and_that_is_written_down() -> None:
     await joining.join(ENDPOINTS, "a", OpenReport())
     known = world.machine.image.brokers[1]
     assert (known.incarnation, known.nonce, known.rack) == (1, logs.life.nonce, "a")
-    assert joining.reason == "it notes that it is"
+    assert joining.reason == "saving the registration to disk"
     logs.close_all(clean=False)
     again = world.logs()
     assert again.life.tried == ((1, known.nonce), (2, again.life.nonce))
@@ -106,7 +106,7 @@ async def test_a_number_that_is_taken_is_raised_above(caplog: pytest.LogCaptureF
     await world.joining(logs).join(ENDPOINTS, None, OpenReport())
     assert world.machine.image.brokers[1].incarnation == logs.life.incarnation == 8
     assert world.raised == [8]
-    assert "a later life of broker 1, number 7: this data folder is an older copy" in caplog.text
+    assert "a later incarnation of broker 1, number 7: this data directory is outdated" in caplog.text
 
 
 @pytest.mark.parametrize("error", [NotAvailable("nobody leads"), OutcomeUnknown("lost")])

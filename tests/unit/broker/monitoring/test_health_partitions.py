@@ -53,7 +53,7 @@ def test_a_live_follower_that_fell_behind(cluster: MetadataCluster) -> None:
     [problem] = judge(cluster, {third: (10, 1234, 9.0)})
     assert problem.reason == f"broker {third} is not in sync, 1,234 records behind"
     assert judge(cluster, {third: (-1, 1234, 9.0)})[0].reason == f"broker {third} is not in sync"
-    assert "about to be in sync" in judge(cluster, {third: (10, 0, 0.0)})[0].reason
+    assert "rejoining the ISR" in judge(cluster, {third: (10, 0, 0.0)})[0].reason
 
 
 def test_too_few_in_sync_for_acks_all(cluster: MetadataCluster) -> None:
@@ -72,7 +72,7 @@ def test_a_follower_in_sync_that_falls_behind(cluster: MetadataCluster) -> None:
     _, second, third = cluster.state().replicas
     assert judge(cluster, {second: (10, 500, LAG_SECONDS), third: (510, 0, 60.0)}) == []
     [problem] = judge(cluster, {second: (10, 500, LAG_SECONDS + 0.5), third: (510, 0, 60.0)})
-    assert problem == Problem(FOLLOWER_LAG, f"broker {second} counts as in sync and is 500 records behind, for 3.0 s")
+    assert problem == Problem(FOLLOWER_LAG, f"broker {second} is in the ISR but 500 records behind, for 3.0 s")
 
 
 def test_leaderless_but_complete_copies_exist(cluster: MetadataCluster) -> None:
