@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 import flyq
-from flyq.client.admin.group_calls import GroupCalls, request_parts
-from flyq.client.admin.live_view import LiveView
+from flyq.client.admin.groups import request_parts
 from flyq.client.api import Client
 from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.model import errors as e
@@ -119,12 +118,12 @@ async def test_an_answer_may_leave_groups_out(pair: tuple[FakeBroker, FakeBroker
     for broker in pair:
         broker.script(apis.DESCRIBE_GROUPS, *[answer] * 10)
     groups = [b"a", b"b", b"c", b"d", b"e"]
-    assert list(await GroupCalls.of(client.admin).describe(groups)) == groups
+    assert list(await client.admin._groups.describe(groups)) == groups
     assert asked == [groups, groups[2:], groups[4:]]
     asked.clear()
-    assert list(await GroupCalls.of(client.admin).describe(dict.fromkeys(groups, 1_500))) == groups
+    assert list(await client.admin._groups.describe(dict.fromkeys(groups, 1_500))) == groups
     assert asked == [groups[:2], groups[2:4], groups[4:]]  # what is large is asked for in pieces
-    assert await GroupCalls.of(client.admin).describe([]) == {}
+    assert await client.admin._groups.describe([]) == {}
 
 
 async def test_no_group_is_asked_for_ever(pair: tuple[FakeBroker, FakeBroker]) -> None:
@@ -132,7 +131,7 @@ async def test_no_group_is_asked_for_ever(pair: tuple[FakeBroker, FakeBroker]) -
         broker.script(apis.DESCRIBE_GROUPS, *[lambda *_: (o.DescribeGroupsResponse(), ())] * 50)
     async with flyq.connect(pair[0].address, request_timeout_ms=500) as client:
         with pytest.raises(e.NotAvailable):
-            await GroupCalls.of(client.admin).describe([b"a"])
+            await client.admin._groups.describe([b"a"])
 
 
 def test_resets_fit_their_requests() -> None:
@@ -151,7 +150,7 @@ async def test_a_look_at_brokers_of_which_one_is_down(pair: tuple[FakeBroker, Fa
     async with flyq.connect(first.address, request_timeout_ms=300) as client:
         await client._open_cluster().connection(1)
         await second.stop()
-        view = LiveView.of(client.admin)
+        view = client.admin._cluster
         health = await view.health()
         assert health[1] == []
         assert isinstance(health[2], e.BrokerUnreachable)

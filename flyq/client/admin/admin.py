@@ -1,54 +1,52 @@
-"""Topics, configurations, offsets and logs: everything about a cluster that is not reading or writing records."""
+"""The public admin API.
+
+Operations that need paging, batching or several requests are implemented in the per-resource modules.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, TypeVar
 
-import msgspec
-
-from flyq.client.admin.cluster import texts
-from flyq.client.admin.compaction import CompactionAdmin
-from flyq.client.admin.groups import GroupAdmin
-from flyq.client.admin.indexes import IndexAdmin
-from flyq.client.admin.security import SecurityAdmin
+from flyq.client.admin.cluster import ClusterAdmin, ElectionOutcome
+from flyq.client.admin.compaction import BrokerCompaction, CompactionAdmin, CompactionOutcome
+from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.groups import GroupAdmin, GroupDescription, GroupName
+from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, IndexRebuild
+from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
+from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
+from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import Led, ask_leaders, first_error, list_offsets
-from flyq.model.errors import FlyqError, UsageError, error_from_code
+from flyq.client.consumer.lag import Lag
+from flyq.client.records import OffsetAndMetadata
+from flyq.model.errors import (
+    FlyqError,
+)
 from flyq.model.ids import TopicPartition
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
-from flyq.model.messages import log as lm
-from flyq.model.nearest import did_you_mean
+from flyq.model.messages import offset as o
+from flyq.model.messages import security as s
+from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from flyq.protocol.apis import Api
 
-_GRACE = 2.0
-"""Seconds that the client waits longer than it lets the broker take."""
+__all__ = ["Admin", "BrokerLog", "TopicOutcome"]
 
-OFFSETS = {"earliest": m.AT_EARLIEST, "latest": m.AT_LATEST, "log_end": m.AT_LOG_END}
+T = TypeVar("T")
 
 
-class TopicOutcome(msgspec.Struct, frozen=True):
-    """What became of a topic in a call about several; `error` None = it was done."""
+class Admin:
+    def __init__(self, cluster: Cluster) -> None:
+        self._executor = RequestExecutor(cluster)
+        self._topics = TopicAdmin(self._executor)
+        self._groups = GroupAdmin(self._executor)
+        self._cluster = ClusterAdmin(self._executor)
+        self._compaction = CompactionAdmin(self._executor)
+        self._indexes = IndexAdmin(self._executor)
+        self._security = SecurityAdmin(self._executor)
 
-    name: str
-    topic_id: int
-    partitions: int
-    error: FlyqError | None = None
-
-
-class BrokerLog(msgspec.Struct, frozen=True):
-    """A replica's log, and the broker that holds it."""
-
-    broker_id: int
-    log: m.LogInfo
-
-
-class Admin(GroupAdmin, CompactionAdmin, IndexAdmin, SecurityAdmin):
-    """Made by the client: `client.admin`. Calls about several things do all they can; then, unless told
-    `raise_errors=False`, they raise the first error if there was one."""
-
-    # -- topics -------------------------------------------------------------------------------------------
+    # -- topics ---------------------------------------------------------------------------------------------
 
     async def create_topics(
         self,
@@ -60,18 +58,15 @@ class Admin(GroupAdmin, CompactionAdmin, IndexAdmin, SecurityAdmin):
     ) -> dict[str, TopicOutcome]:
         """Create topics: `{"orders": {"num_partitions": 6, "replication_factor": 1, "configs": {...}}}`, or names.
         Returns once every new partition can be written. Raises `TopicExists`, `InvalidName`, `InvalidConfig` ..."""
-        specs = topics if isinstance(topics, Mapping) else dict.fromkeys(_names(topics))
-        new = [_new_topic(name, spec or {}) for name, spec in specs.items()]
-        request = m.CreateTopicsRequest(new, timeout_ms, validate_only)
-        return await self._change(apis.CREATE_TOPICS, request, list(specs), timeout_ms, raise_errors)
+        return await self._topics.create_topics(
+            topics, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
+        )
 
     async def delete_topics(
         self, topics: Iterable[str], *, timeout_ms: int = 30_000, raise_errors: bool = True
     ) -> dict[str, TopicOutcome]:
         """Delete topics with all they hold. Returns once no broker serves them. Raises `UnknownTopic` ..."""
-        names = _names(topics)
-        request = m.DeleteTopicsRequest(names, timeout_ms)
-        return await self._change(apis.DELETE_TOPICS, request, names, timeout_ms, raise_errors)
+        return await self._topics.delete_topics(topics, timeout_ms=timeout_ms, raise_errors=raise_errors)
 
     async def alter_topics(
         self,
@@ -83,9 +78,9 @@ class Admin(GroupAdmin, CompactionAdmin, IndexAdmin, SecurityAdmin):
     ) -> dict[str, TopicOutcome]:
         """Change topics, each whole or not at all: `{"orders": {"set": {"retention.ms": "7d"}, "remove": [...],
         "num_partitions": 12}}`. A removed key goes back to its default; the number of partitions can only grow."""
-        changes = [_alteration(name, spec) for name, spec in topics.items()]
-        request = m.AlterTopicsRequest(changes, timeout_ms, validate_only)
-        return await self._change(apis.ALTER_TOPICS, request, list(topics), timeout_ms, raise_errors)
+        return await self._topics.alter_topics(
+            topics, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
+        )
 
     async def alter_configs(self, topic: str, set: Mapping[str, Any] | None = None, remove: Iterable[str] = ()) -> None:
         """Set configuration values of a topic, and put others back to their default."""
@@ -100,53 +95,19 @@ class Admin(GroupAdmin, CompactionAdmin, IndexAdmin, SecurityAdmin):
     ) -> dict[str, m.TopicDescription]:
         """Configuration (value and origin) and partitions of these topics (None = all). With `raise_errors=False`
         a description's `error` tells what is wrong with it."""
-        found: dict[str, m.TopicDescription] = {}
-        names = None if topics is None else _names(topics)
-        page = ""
-        while True:
-            request = m.DescribeTopicsRequest(names, page)
-            response = await self._ask(apis.DESCRIBE_TOPICS, request, m.DescribeTopicsResponse)
-            found.update((topic.name, topic) for topic in response.topics)
-            page = response.next_page
-            if not page:
-                break
-        for topic in found.values():
-            if topic.error and raise_errors:
-                raise error_from_code(topic.error, topic.message, topic.details)
-        return found
-
-    # -- partitions ---------------------------------------------------------------------------------------
+        return await self._topics.describe_topics(topics, raise_errors=raise_errors)
 
     async def list_offsets(self, at: Mapping[TopicPartition, int | str]) -> dict[TopicPartition, m.OffsetResult]:
         """Offsets of partitions at "earliest", "latest" (what consumers may read up to), "log_end", or a time (ms
         since 1970): the first record that is not older, offset -1 if there is none."""
-        wanted = {}
-        for tp, where in at.items():
-            number = OFFSETS.get(where) if isinstance(where, str) else where
-            if number is None:
-                raise UsageError(f"there is no offset {where!r}{did_you_mean(str(where), OFFSETS)}")
-            wanted[tp] = number
-        found = await list_offsets(self._cluster, wanted)
-        first_error(found)
-        return {tp: result for tp, result in found.items() if not isinstance(result, FlyqError)}
+        return await self._topics.list_offsets(at)
 
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int = 30_000
     ) -> dict[TopicPartition, int]:
         """Delete the records below these offsets (-1 = all that consumers can read). Returns the new starts of the
         logs; a log on disk may keep more, whole segments go. Raises `OffsetOutOfRange` ..."""
-
-        async def ask(connection: Connection, partitions: list[Led]) -> list[lm.DeleteRecordsResult]:
-            wanted = [lm.DeleteRecordsPartition(led.topic_id, led.tp.partition, before[led.tp]) for led in partitions]
-            request = lm.DeleteRecordsRequest(wanted, timeout_ms)
-            response, _ = await self._cluster.request(
-                connection, apis.DELETE_RECORDS, request, lm.DeleteRecordsResponse, timeout=timeout_ms / 1000 + _GRACE
-            )
-            return response.partitions
-
-        found = await ask_leaders(self._cluster, before, ask, timeout=timeout_ms / 1000 + _GRACE)
-        first_error(found)
-        return {tp: result.log_start_offset for tp, result in found.items() if not isinstance(result, FlyqError)}
+        return await self._topics.delete_records(before, timeout_ms=timeout_ms)
 
     async def describe_logs(
         self,
@@ -159,110 +120,352 @@ class Admin(GroupAdmin, CompactionAdmin, IndexAdmin, SecurityAdmin):
         """The logs of these topics (None = all) on every broker: watermarks, size, segments, index density, health.
         With `details` also what only the disk knows of each segment: records, times, what is open.
         Raises `BrokerUnreachable` when a broker does not answer; with `raise_errors=False` its logs are left out."""
-        names = None if topics is None else _names(topics)
+        return await self._topics.describe_logs(topics, segments=segments, details=details, raise_errors=raise_errors)
 
-        async def ask(connection: Connection) -> list[m.LogInfo]:
-            found: list[m.LogInfo] = []
-            page: list[Any] | None = None
-            while True:
-                request = m.DescribeLogsRequest(names, page, segments or details, details=details)
-                response, _ = await self._cluster.request(
-                    connection,
-                    apis.DESCRIBE_LOGS,
-                    request,
-                    m.DescribeLogsResponse,
-                    timeout=None if details else self._aside,  # the disk takes its time
-                )
-                found += response.partitions
-                page = response.next_page
-                if page is None:
-                    return found
+    async def list_topics(self) -> list[m.TopicInfo]:
+        """All topics with their partitions, leaders and replicas, by name."""
+        return await self._topics.list_topics()
 
-        logs: list[BrokerLog] = []
-        for broker_id, found in (await self.ask_brokers(ask)).items():
-            if not isinstance(found, FlyqError):
-                logs += [BrokerLog(broker_id, log) for log in found]
-            elif raise_errors:
-                raise found
-        return logs
+    # -- groups ---------------------------------------------------------------------------------------------
+
+    async def list_groups(self) -> list[o.GroupListing]:
+        """All groups, in the order of their ids (bytes)."""
+        return await self._groups.list_groups()
+
+    async def describe_groups(
+        self, groups: Iterable[GroupName], *, raise_errors: bool = True
+    ) -> dict[bytes, GroupDescription]:
+        """Members, assignment, committed offsets and configuration. Raises `UnknownGroup`, or gives it as `error`."""
+        return await self._groups.describe_groups(groups, raise_errors=raise_errors)
+
+    async def group_offsets(self, group: GroupName) -> dict[TopicPartition, OffsetAndMetadata]:
+        """All that the group has committed, as it is after the call began."""
+        return await self._groups.group_offsets(group)
+
+    async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
+        """How far the group is behind the end of what it has committed for: records and seconds."""
+        return await self._groups.group_lag(group)
+
+    async def delete_groups(
+        self,
+        groups: Iterable[GroupName],
+        *,
+        dry_run: bool = False,
+        timeout_ms: int = 30_000,
+        raise_errors: bool = True,
+    ) -> dict[bytes, FlyqError | None]:
+        """Delete groups without members, with all their offsets; why not, for each. Raises `GroupHasMembers`,
+        `UnknownGroup`."""
+        return await self._groups.delete_groups(
+            groups, dry_run=dry_run, timeout_ms=timeout_ms, raise_errors=raise_errors
+        )
+
+    async def remove_group_members(
+        self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int = 30_000
+    ) -> int:
+        """Put members out of the group (none named = all); those that live hear it and may join again. How many are on
+        their way out. Raises `UnknownGroup` and what hinders finding the coordinator."""
+        return await self._groups.remove_group_members(group, members, timeout_ms=timeout_ms)
+
+    async def reset_group_offsets(
+        self,
+        group: GroupName,
+        offsets: Mapping[TopicPartition, int | OffsetAndMetadata | None],
+        *,
+        dry_run: bool = False,
+        timeout_ms: int = 30_000,
+    ) -> None:
+        """Set what the group has committed (None = take it away); all or nothing, only without members; makes the
+        group. Raises `GroupHasMembers`, `UnknownTopic`, `UnknownPartition`, `OffsetConflict`. At most 5,000 at once."""
+        await self._groups.reset_group_offsets(group, offsets, dry_run=dry_run, timeout_ms=timeout_ms)
+
+    async def alter_group(
+        self,
+        group: GroupName,
+        set: Mapping[str, Any] | None = None,
+        remove: Iterable[str] = (),
+        *,
+        timeout_ms: int = 30_000,
+    ) -> None:
+        """Configure a group: `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms`,
+        `max.members`. Raises `InvalidConfig`, `UnknownGroup`."""
+        await self._groups.alter_group(group, set, remove, timeout_ms=timeout_ms)
+
+    async def export_group_offsets(self, group: GroupName) -> dict[str, Any]:
+        """What the group has committed, as plain data for a file; `import_group_offsets` takes it."""
+        return await self._groups.export_group_offsets(group)
+
+    async def import_group_offsets(
+        self, data: Mapping[str, Any], group: GroupName | None = None, *, dry_run: bool = False
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Set the offsets of an export, for its group or another one. What was set. Raises `InvalidRequest` when the
+        data are no export, and as `reset_group_offsets`."""
+        return await self._groups.import_group_offsets(data, group, dry_run=dry_run)
+
+    # -- cluster --------------------------------------------------------------------------------------------
+
+    async def describe_cluster(self) -> c.DescribeClusterResponse:
+        """Brokers (addresses, rack, fenced or not, incarnation, what they hold), controller, numbers of partitions."""
+        return await self._executor.read(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest(), c.DescribeClusterResponse)
+
+    async def describe_brokers(self) -> dict[int, b.DescribeBrokerResponse | FlyqError]:
+        """What every broker tells of itself (process, disk, clock, certificates, why it needs attention), or why it
+        does not."""
+        return await self._executor.broadcast(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse)
+
+    async def describe_partitions(
+        self, topics: Iterable[str] | None = None, *, unhealthy_only: bool = False
+    ) -> list[c.PartitionDescription]:
+        """Leadership of the partitions of these topics (None = all), how far followers are, and why a partition is
+        unhealthy. Leaders that do not answer leave their followers' progress unknown. Raises `UnknownTopic`."""
+        return await self._cluster.describe_partitions(topics, unhealthy_only=unhealthy_only)
+
+    async def elect_leaders(
+        self,
+        partitions: Iterable[TopicPartition],
+        *,
+        timeout_ms: int = 30_000,
+        validate_only: bool = False,
+        raise_errors: bool = True,
+    ) -> dict[TopicPartition, ElectionOutcome]:
+        """Let the first replica of each partition lead again (M8). Raises `NotEnoughReplicas` when one cannot ..."""
+        return await self._cluster.elect_leaders(
+            partitions, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
+        )
+
+    async def recover_partition(
+        self,
+        state: c.PartitionDescription,
+        broker: c.BrokerDescription,
+        reason: str,
+        *,
+        timeout_ms: int = 30_000,
+        validate_only: bool = False,
+    ) -> c.RecoverPartitionResponse:
+        """Accept what `broker` still has of a partition that nobody may lead (M5): records may be lost for good. It is
+        done at exactly the epochs of `state` and the incarnation of `broker`; else raises `MetadataConflict`."""
+        request = c.RecoverPartitionRequest(
+            topic_id=state.topic_id,
+            partition=state.partition,
+            leader_epoch=state.leader_epoch,
+            partition_epoch=state.partition_epoch,
+            broker_id=broker.broker_id,
+            incarnation=broker.incarnation,
+            reason=reason,
+            timeout_ms=timeout_ms,
+            validate_only=validate_only,
+        )
+        return await self._executor.write(apis.RECOVER_PARTITION, request, c.RecoverPartitionResponse, timeout_ms)
+
+    async def describe_cluster_configs(self) -> dict[str, m.ConfigValue]:
+        """What a topic has that sets nothing itself: value and origin."""
+        found = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest(), c.DescribeConfigsResponse)
+        return found.configs
+
+    async def alter_cluster_configs(
+        self,
+        set: Mapping[str, Any] | None = None,
+        remove: Sequence[str] = (),
+        *,
+        expected: Mapping[str, str | None] | None = None,
+        timeout_ms: int = 30_000,
+        validate_only: bool = False,
+    ) -> dict[str, str]:
+        """Set cluster-wide values of topic configurations, put others back; returns all that are set then. With
+        `expected` only if these keys are set so now (None = not set): else raises `MetadataConflict`."""
+        request = c.AlterConfigsRequest(
+            config_strings(set or {}),
+            list(remove),
+            None if expected is None else dict(expected),
+            timeout_ms,
+            validate_only,
+        )
+        found = await self._executor.write(apis.ALTER_CONFIGS, request, c.AlterConfigsResponse, timeout_ms)
+        return found.configs
+
+    async def describe_raft(self) -> dict[int, c.DescribeRaftResponse | FlyqError]:
+        """What every broker says of Raft, or why it does not answer."""
+        return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse)
+
+    async def transfer_raft(
+        self, target: int | None = None, *, timeout_ms: int = 10_000, validate_only: bool = False
+    ) -> c.TransferRaftResponse:
+        """Let another broker lead Raft (None = whoever is best). The answer says who does. Raises `UnknownBroker`,
+        `NotAvailable`, `NotLeader` when nobody leads it now."""
+        return await self._cluster.transfer_raft(target, timeout_ms=timeout_ms, validate_only=validate_only)
 
     async def describe_health(self, *, raise_errors: bool = True) -> dict[int, list[str]]:
         """For every broker, why it needs attention; an empty list = healthy. Raises `BrokerUnreachable`; with
         `raise_errors=False` that is the broker's reason."""
+        return await self._cluster.describe_health(raise_errors=raise_errors)
 
-        async def ask(connection: Connection) -> list[str]:
-            response, _ = await self._cluster.request(
-                connection, apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]), m.DescribeLogsResponse, timeout=self._aside
-            )
-            return response.health
+    async def ask_brokers(
+        self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
+    ) -> dict[int, T | FlyqError]:
+        return await self._executor.ask_brokers(ask, brokers)
 
-        health: dict[int, list[str]] = {}
-        for broker_id, found in (await self.ask_brokers(ask)).items():
-            if isinstance(found, FlyqError) and raise_errors:
-                raise found
-            health[broker_id] = [found.message] if isinstance(found, FlyqError) else found
-        return health
+    # -- compaction -----------------------------------------------------------------------------------------
 
-    # -- how ----------------------------------------------------------------------------------------------
+    async def describe_compaction(
+        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False, raise_errors: bool = True
+    ) -> list[BrokerCompaction]:
+        """Of every copy of the partitions of these topics (None = all): what is dirty, what of it may be compacted and
+        what not and why, what was done since its broker started. Raises `UnknownTopic`, and `BrokerUnreachable` when a
+        broker does not answer; with `raise_errors=False` its copies are left out."""
+        return await self._compaction.describe_compaction(
+            topics, compacted_only=compacted_only, raise_errors=raise_errors
+        )
 
-    async def _look_again(self, names: list[str]) -> None:
-        """What this client uses of the changed topics is brought up to date; producers and consumers go on meanwhile
-        with what they know."""
-        used = [name for name in names if name in self._cluster.cache.topics or name in self._cluster.cache.errors]
-        if used:
-            try:
-                await self._cluster.refresh(used)
-            except FlyqError:
-                return  # the change is done; who meets older metadata asks again
+    async def compaction_by_broker(
+        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False
+    ) -> dict[int, list[BrokerCompaction] | FlyqError]:
+        """The same, as each broker tells it of its own copies, or why it does not."""
+        return await self._compaction.compaction_by_broker(topics, compacted_only=compacted_only)
 
-    async def _change(
-        self, api: Api, request: m.Message, names: list[str], timeout_ms: int, raise_errors: bool
-    ) -> dict[str, TopicOutcome]:
-        """A change of topics, sent once; see `_once`."""
-        response: m.TopicsResponse = await self._once(api, request, m.TopicsResponse, timeout_ms)
-        outcomes: dict[str, TopicOutcome] = {}
-        for name, result in zip(names, response.topics, strict=True):
-            error = error_from_code(result.error, result.message, result.details) if result.error else None
-            outcomes[name] = TopicOutcome(name, result.topic_id, result.partitions, error)
-        await self._look_again(names)
-        if raise_errors:
-            for outcome in outcomes.values():
-                if outcome.error is not None:
-                    raise outcome.error
-        return outcomes
+    async def run_compaction(
+        self,
+        topics: Iterable[str] | None = None,
+        *,
+        partitions: Collection[int] | None = None,
+        brokers: Collection[int] | None = None,
+        wait: bool = False,
+        wait_seconds: float | None = None,
+        validate_only: bool = False,
+    ) -> list[CompactionOutcome]:
+        """Compact the copies of these topics' partitions (None = of all compacted topics) now, all that may be,
+        whatever min.cleanable.dirty.ratio says; within each broker's bandwidth, nothing younger than
+        min.compaction.lag. With `wait` it returns when the passes are over, or after `wait_seconds`. Each copy's
+        outcome has its `error`. Raises `UnknownTopic`, and `BrokerUnreachable` when no broker answers."""
+        return await self._compaction.run_compaction(
+            topics,
+            partitions=partitions,
+            brokers=brokers,
+            wait=wait,
+            wait_seconds=wait_seconds,
+            validate_only=validate_only,
+        )
 
+    # -- indexes --------------------------------------------------------------------------------------------
 
-def _names(topics: Iterable[str]) -> list[str]:
-    if isinstance(topics, str):
-        raise UsageError(f"a list of topic names is wanted: [{topics!r}]")
-    return list(dict.fromkeys(topics))
+    async def describe_indexes(self, states: Sequence[c.PartitionDescription]) -> list[BrokerIndex]:
+        """The indexes of these partitions, as `describe_partitions` gave them: strategy, density, what is stale and
+        for how long, gaps and why. An `error` of one stands in it; a broker that does not answer leaves its replicas
+        out."""
+        return await self._indexes.describe_indexes(states)
 
+    async def verify_indexes(
+        self, states: Sequence[c.PartitionDescription], kinds: Collection[str] = ()
+    ) -> list[IndexCheck]:
+        """Compare the indexes of these partitions (only `kinds`, if any) with their logs, on every broker that holds
+        one, side by side. This reads all of the logs, once for each index. An index with a fault is built again by
+        itself."""
+        return await self._indexes.verify_indexes(states, kinds)
 
-def _known_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
-    for key in spec:
-        if key not in known:
-            raise UsageError(f"topic {name!r}: there is no {key!r}{did_you_mean(str(key), known)}")
+    async def rebuild_indexes(
+        self, states: Sequence[c.PartitionDescription], kinds: Sequence[str] = ()
+    ) -> list[IndexRebuild]:
+        """Let every broker build the indexes of its replicas of these partitions anew (only `kinds`, if any), in the
+        background; `describe_indexes` shows how many segments are left."""
+        return await self._indexes.rebuild_indexes(states, kinds)
 
+    # -- security -------------------------------------------------------------------------------------------
 
-def _number(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
-    value = spec.get(key, default)
-    if type(value) is not int:
-        raise UsageError(f"topic {name!r}: {key} is a number, not {value!r}")
-    return value
+    async def describe_users(self) -> dict[str, s.UserInfo]:
+        """Users by name: whether they have a password, since when, how many tokens."""
+        return await self._security.describe_users()
 
+    async def create_user(self, name: str, password: str | None = None, *, validate_only: bool = False) -> None:
+        """Without a password it logs in by certificate or token. Raises `UserExists`, `InvalidName`."""
+        await self._security.create_user(name, password, validate_only=validate_only)
 
-def _new_topic(name: str, spec: Mapping[str, Any]) -> m.NewTopic:
-    _known_keys(name, spec, ("num_partitions", "replication_factor", "configs"))
-    return m.NewTopic(
-        name,
-        _number(name, spec, "num_partitions", 1),
-        _number(name, spec, "replication_factor", 0),
-        texts(spec.get("configs") or {}),
-    )
+    async def alter_user(self, name: str, password: str | None, *, validate_only: bool = False) -> None:
+        """Another password, or none. Who logged in with the old one has to do so again. Raises `UnknownUser`."""
+        await self._security.alter_user(name, password, validate_only=validate_only)
 
+    async def delete_user(self, name: str, *, validate_only: bool = False) -> None:
+        """Delete a user with its tokens, rules and quota. Raises `UnknownUser`."""
+        await self._security.delete_user(name, validate_only=validate_only)
 
-def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
-    _known_keys(name, spec, ("set", "remove", "num_partitions"))
-    return m.TopicAlteration(
-        name, texts(spec.get("set") or {}), list(spec.get("remove") or ()), _number(name, spec, "num_partitions", 0)
-    )
+    async def describe_tokens(self) -> dict[str, s.TokenInfo]:
+        """Tokens by id: whose, for what, until when."""
+        return await self._security.describe_tokens()
+
+    async def create_token(
+        self,
+        user: str,
+        *,
+        expires_ms: int = 0,
+        scopes: Sequence[Operation] = (),
+        note: str = "",
+        validate_only: bool = False,
+    ) -> str:
+        """A new token of a user; the answer is the only time that it can be seen (with `validate_only` it is good for
+        nothing). `expires_ms`: time since 1970, 0 = never. `scopes`: operations that it is good for, none = all that
+        the user may. Raises `UnknownUser`."""
+        return await self._security.create_token(
+            user, expires_ms=expires_ms, scopes=scopes, note=note, validate_only=validate_only
+        )
+
+    async def alter_token(
+        self,
+        token_id: str,
+        *,
+        expires_ms: int | None = None,
+        scopes: Sequence[Operation] | None = None,
+        note: str | None = None,
+        validate_only: bool = False,
+    ) -> None:
+        """Change what is given. Raises `UnknownToken`."""
+        await self._security.alter_token(
+            token_id, expires_ms=expires_ms, scopes=scopes, note=note, validate_only=validate_only
+        )
+
+    async def delete_token(self, token_id: str, *, validate_only: bool = False) -> None:
+        """It is not good for anything any more. Raises `UnknownToken`."""
+        await self._security.delete_token(token_id, validate_only=validate_only)
+
+    async def describe_acls(self) -> list[Acl]:
+        """All rules, sorted. Whether they are enforced, `are_acls_enforced` tells."""
+        return await self._security.describe_acls()
+
+    async def are_acls_enforced(self) -> bool:
+        """False = everybody may do everything."""
+        page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(), s.DescribeAclsResponse)
+        return page.enabled
+
+    async def alter_acls(
+        self, add: Iterable[Acl] = (), remove: Iterable[Acl] = (), *, validate_only: bool = False
+    ) -> tuple[int, int]:
+        """Add rules and take others away, in one step; how many were added, and removed. Raises `InvalidName`."""
+        return await self._security.alter_acls(add, remove, validate_only=validate_only)
+
+    async def enforce_acls(self, enforced: bool, *, validate_only: bool = False) -> None:
+        """From now on what no rule allows is denied, or everybody may do everything. Raises `NotAuthorized` for who has
+        not logged in as a user that may do everything."""
+        request = s.AlterAclsRequest(enabled=enforced, timeout_ms=TIMEOUT_MS, validate_only=validate_only)
+        await self._executor.write(apis.ALTER_ACLS, request, s.AlterAclsResponse, TIMEOUT_MS)
+
+    async def check_access(
+        self, principal: str, operation: Operation, resource_kind: ResourceKind, name: str
+    ) -> s.CheckAccessResponse:
+        """May this principal do that, and which rule says so?"""
+        request = s.CheckAccessRequest(principal, operation, resource_kind, name)
+        return await self._executor.read(apis.CHECK_ACCESS, request, s.CheckAccessResponse)
+
+    async def describe_quotas(self) -> dict[str, dict[str, int]]:
+        """Limits by subject."""
+        return await self._security.describe_quotas()
+
+    async def alter_quota(
+        self,
+        subject: str,
+        set: Mapping[str, int] | None = None,
+        remove: Sequence[str] = (),
+        *,
+        validate_only: bool = False,
+    ) -> dict[str, int]:
+        """Set limits of a principal, of `User:*` (each user by itself) or of `address:10.0.0.0/8`, and take others
+        away; all of its limits then. Raises `InvalidRequest`, `InvalidName`."""
+        request = s.AlterQuotaRequest(subject, dict(set or {}), list(remove), TIMEOUT_MS, validate_only)
+        found = await self._executor.write(apis.ALTER_QUOTA, request, s.AlterQuotaResponse, TIMEOUT_MS)
+        return found.limits

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, OutcomeUnknown, RequestTimedOut, error_from_code
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
@@ -17,9 +17,9 @@ from flyq.model.messages import compaction as k
 from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
-_FIRST_LOOK, _LONGEST_LOOK = 0.05, 1.0
+_FIRST_POLL, _LONGEST_POLL = 0.05, 1.0
 """Seconds between two looks at passes that are waited for."""
-_UNDER_WAY = ("running", "queued")
+_IN_PROGRESS = ("running", "queued")
 
 
 class BrokerCompaction(msgspec.Struct, frozen=True):
@@ -48,15 +48,13 @@ class CompactionOutcome(msgspec.Struct):
     error: FlyqError | None = None
 
 
-class CompactionAdmin(ClusterAdmin):
-    """See the module."""
+class CompactionAdmin:
+    def __init__(self, executor: RequestExecutor) -> None:
+        self._executor = executor
 
     async def describe_compaction(
-        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False, raise_errors: bool = True
+        self, topics: Iterable[str] | None, *, compacted_only: bool, raise_errors: bool
     ) -> list[BrokerCompaction]:
-        """Of every copy of the partitions of these topics (None = all): what is dirty, what of it may be compacted and
-        what not and why, what was done since its broker started. Raises `UnknownTopic`, and `BrokerUnreachable` when a
-        broker does not answer; with `raise_errors=False` its copies are left out."""
         found: list[BrokerCompaction] = []
         answers = await self.compaction_by_broker(topics, compacted_only=compacted_only)
         failed = [answer for answer in answers.values() if isinstance(answer, FlyqError)]
@@ -67,9 +65,8 @@ class CompactionAdmin(ClusterAdmin):
         return sorted(found, key=lambda one: (one.info.topic, one.info.partition, one.broker_id))
 
     async def compaction_by_broker(
-        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False
+        self, topics: Iterable[str] | None, *, compacted_only: bool
     ) -> dict[int, list[BrokerCompaction] | FlyqError]:
-        """The same, as each broker tells it of its own copies, or why it does not."""
         names = None if topics is None else list(dict.fromkeys(topics))
         request = k.DescribeCompactionRequest(names, compacted_only=compacted_only)
 
@@ -77,8 +74,8 @@ class CompactionAdmin(ClusterAdmin):
             found: list[BrokerCompaction] = []
             wanted = request
             while True:
-                response, _ = await self._cluster.request(
-                    connection, apis.DESCRIBE_COMPACTION, wanted, k.DescribeCompactionResponse, timeout=self._aside
+                response = await self._executor.send(
+                    connection, apis.DESCRIBE_COMPACTION, wanted, k.DescribeCompactionResponse
                 )
                 broker, limit = connection.hello.broker_id, response.bytes_per_second
                 found += [BrokerCompaction(broker, info, limit) for info in response.partitions]
@@ -86,22 +83,18 @@ class CompactionAdmin(ClusterAdmin):
                     return found
                 wanted = msgspec.structs.replace(wanted, after=response.next_page)
 
-        return await self.ask_brokers(ask)
+        return await self._executor.ask_brokers(ask)
 
     async def run_compaction(
         self,
-        topics: Iterable[str] | None = None,
+        topics: Iterable[str] | None,
         *,
-        partitions: Collection[int] | None = None,
-        brokers: Collection[int] | None = None,
-        wait: bool = False,
-        wait_seconds: float | None = None,
-        validate_only: bool = False,
+        partitions: Collection[int] | None,
+        brokers: Collection[int] | None,
+        wait: bool,
+        wait_seconds: float | None,
+        validate_only: bool,
     ) -> list[CompactionOutcome]:
-        """Compact the copies of these topics' partitions (None = of all compacted topics) now, all that may be,
-        whatever min.cleanable.dirty.ratio says; within each broker's bandwidth, nothing younger than
-        min.compaction.lag. With `wait` it returns when the passes are over, or after `wait_seconds`. Each copy's
-        outcome has its `error`. Raises `UnknownTopic`, and `BrokerUnreachable` when no broker answers."""
         copies = await self.describe_compaction(topics, compacted_only=topics is None, raise_errors=False)
         by_broker: dict[int, list[k.CompactionInfo]] = {}
         for one in copies:
@@ -132,13 +125,11 @@ class CompactionAdmin(ClusterAdmin):
             for at in range(0, len(infos), MAX_PARTITIONS_PER_REQUEST):
                 some = infos[at : at + MAX_PARTITIONS_PER_REQUEST]
                 request = k.RunCompactionRequest(_refs(some), validate_only)
-                response, _ = await self._cluster.request(
-                    connection, apis.RUN_COMPACTION, request, k.RunCompactionResponse, timeout=self._aside
-                )
+                response = await self._executor.send(connection, apis.RUN_COMPACTION, request, k.RunCompactionResponse)
                 accepted += response.partitions
             return accepted
 
-        answer = (await self.ask_brokers(ask, [broker_id]))[broker_id]
+        answer = (await self._executor.ask_brokers(ask, [broker_id]))[broker_id]
         outcomes = [CompactionOutcome(broker_id, info.topic, info.partition) for info in infos]
         pending: dict[tuple[int, int], CompactionOutcome] = {}
         for at, outcome in enumerate(outcomes):
@@ -155,32 +146,31 @@ class CompactionAdmin(ClusterAdmin):
     async def _wait_for(
         self, broker_id: int, pending: dict[tuple[int, int], CompactionOutcome], deadline: float | None
     ) -> None:
-        pause, loop = _FIRST_LOOK, asyncio.get_running_loop()
+        pause, loop = _FIRST_POLL, asyncio.get_running_loop()
         while pending:
             if deadline is not None and loop.time() >= deadline:
                 for outcome in pending.values():
                     outcome.error = RequestTimedOut("the pass is not over yet; it goes on")
                 return
             await asyncio.sleep(pause)
-            pause = min(_LONGEST_LOOK, pause * 1.5)
+            pause = min(_LONGEST_POLL, pause * 1.5)
             some = list(pending)[:MAX_PARTITIONS_PER_REQUEST]
-            infos = await self._look(broker_id, [PartitionRef(*key) for key in some])
+            infos = await self._poll(broker_id, [PartitionRef(*key) for key in some])
             for at, key in enumerate(some):
                 if _is_over(pending[key], infos if isinstance(infos, FlyqError) else infos[at]):
                     del pending[key]
 
-    async def _look(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
+    async def _poll(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
         async def ask(connection: Connection) -> list[k.CompactionInfo]:
-            response, _ = await self._cluster.request(
+            response = await self._executor.send(
                 connection,
                 apis.DESCRIBE_COMPACTION,
                 k.DescribeCompactionRequest(partitions=refs),
                 k.DescribeCompactionResponse,
-                timeout=self._aside,
             )
             return response.partitions
 
-        return (await self.ask_brokers(ask, [broker_id]))[broker_id]
+        return (await self._executor.ask_brokers(ask, [broker_id]))[broker_id]
 
 
 def _refs(infos: Iterable[k.CompactionInfo]) -> list[PartitionRef]:
@@ -208,7 +198,7 @@ def _is_over(outcome: CompactionOutcome, info: k.CompactionInfo | FlyqError) -> 
         outcome.state, outcome.reason, outcome.done = info.state, info.reason, info.last
         if info.failure:
             outcome.error = FlyqError(info.failure)
-    elif info.state not in _UNDER_WAY:
+    elif info.state not in _IN_PROGRESS:
         outcome.error = OutcomeUnknown("the broker has forgotten the pass, it was restarted: ask again")
     else:
         return False

@@ -3,13 +3,15 @@ Part of `Admin`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 import msgspec
 
-from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
+from flyq.client.admin.topics import TopicAdmin
 from flyq.client.consumer.lag import Lag, lag_of
+from flyq.client.consumer.offset_lag import OffsetLag, standings
 from flyq.client.group.offsets import as_offset, as_partition, fetch_committed
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
@@ -23,12 +25,17 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
-from flyq.model.messages.core import MetadataRequest, MetadataResponse, Result, TopicInfo
+from flyq.model.messages.core import Result
 from flyq.protocol import apis
 
 GroupName: TypeAlias = str | bytes
 EXPORT_FORMAT = 1
-_GRACE = 2.0
+_OFFSETS_PER_RESPONSE = 2_000
+"""Of groups described together, as far as their listing tells: keeps answers small."""
+_GROUPS_PER_REQUEST = 500
+_REQUEST_BYTES = 192 * 1024
+"""Of the 256 KiB that a request's metadata may have."""
+_ENTRY_BYTES = 64
 
 
 class GroupMemberInfo(msgspec.Struct, frozen=True):
@@ -56,32 +63,28 @@ class GroupDescription(msgspec.Struct, frozen=True):
     error: FlyqError | None = None
 
 
-class GroupAdmin(ClusterAdmin):
-    """See the module. Group ids are text or bytes."""
-
-    # -- questions ----------------------------------------------------------------------------------------
+class GroupAdmin:
+    def __init__(self, executor: RequestExecutor) -> None:
+        self._executor = executor
+        self._cluster = executor.cluster
 
     async def list_groups(self) -> list[o.GroupListing]:
-        """All groups, in the order of their ids (bytes)."""
         found: list[o.GroupListing] = []
         while True:
             after = found[-1].group if found else b""
-            page: o.ListGroupsResponse = await self._ask(
-                apis.LIST_GROUPS, o.ListGroupsRequest(after), o.ListGroupsResponse
-            )
+            page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(after), o.ListGroupsResponse)
             found += page.groups
             if not page.more or not page.groups:
                 return found
 
     async def describe_groups(
-        self, groups: Iterable[GroupName], *, raise_errors: bool = True
+        self, groups: Iterable[GroupName], *, raise_errors: bool
     ) -> dict[bytes, GroupDescription]:
-        """Members, assignment, committed offsets and configuration. Raises `UnknownGroup`, or gives it as `error`."""
         ids = _ids(groups)
         infos: list[o.GroupInfo] = []
         while len(infos) < len(ids):  # an answer may be of fewer groups than it was asked for
             request = o.DescribeGroupsRequest(ids[len(infos) : len(infos) + MAX_GROUPS_PER_REQUEST])
-            answer: o.DescribeGroupsResponse = await self._ask(apis.DESCRIBE_GROUPS, request, o.DescribeGroupsResponse)
+            answer = await self._executor.read(apis.DESCRIBE_GROUPS, request, o.DescribeGroupsResponse)
             if not answer.groups:
                 raise NotAvailable("the broker describes no groups")
             infos += answer.groups
@@ -93,7 +96,6 @@ class GroupAdmin(ClusterAdmin):
         return found
 
     async def group_offsets(self, group: GroupName) -> dict[TopicPartition, OffsetAndMetadata]:
-        """All that the group has committed, as it is after the call began."""
         found = await fetch_committed(self._cluster, id_bytes("group", group), None)
         names = await self._topic_names()
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -104,53 +106,28 @@ class GroupAdmin(ClusterAdmin):
         return offsets
 
     async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
-        """How far the group is behind the end of what it has committed for: records and seconds."""
         offsets = await self.group_offsets(group)
         return await lag_of(self._cluster, {tp: offset.offset for tp, offset in offsets.items()})
 
     async def _topic_names(self) -> dict[int, str]:
-        return {topic.topic_id: topic.name for topic in await self.list_topics()}
-
-    async def list_topics(self) -> list[TopicInfo]:
-        """All topics with their partitions, leaders and replicas, by name."""
-        found: list[TopicInfo] = []
-        page = ""
-        while True:
-            response = await self._ask(apis.METADATA, MetadataRequest(after=page), MetadataResponse)
-            found += response.topics
-            page = response.next_page
-            if not page:
-                return found
-
-    # -- changes ------------------------------------------------------------------------------------------
+        return {topic.topic_id: topic.name for topic in await TopicAdmin(self._executor).list_topics()}
 
     async def delete_groups(
-        self,
-        groups: Iterable[GroupName],
-        *,
-        dry_run: bool = False,
-        timeout_ms: int = 30_000,
-        raise_errors: bool = True,
+        self, groups: Iterable[GroupName], *, dry_run: bool, timeout_ms: int, raise_errors: bool
     ) -> dict[bytes, FlyqError | None]:
-        """Delete groups without members, with all their offsets; why not, for each. Raises `GroupHasMembers`,
-        `UnknownGroup`."""
         ids = _ids(groups)
         found: dict[bytes, FlyqError | None] = {}
         for at in range(0, len(ids), MAX_GROUPS_PER_REQUEST):
             part = ids[at : at + MAX_GROUPS_PER_REQUEST]
             request = o.DeleteGroupsRequest(part, timeout_ms, dry_run)
-            answer: o.GroupResults = await self._once(apis.DELETE_GROUPS, request, o.GroupResults, timeout_ms)
+            answer = await self._executor.write(apis.DELETE_GROUPS, request, o.GroupResults, timeout_ms)
             found |= {group: _error(result) for group, result in zip(part, answer.groups, strict=True)}
         for error in found.values():
             if raise_errors and error is not None:
                 raise error
         return found
 
-    async def remove_group_members(
-        self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int = 30_000
-    ) -> int:
-        """Put members out of the group (none named = all); those that live hear it and may join again. How many are on
-        their way out. Raises `UnknownGroup` and what hinders finding the coordinator."""
+    async def remove_group_members(self, group: GroupName, members: Iterable[bytes], *, timeout_ms: int) -> int:
         group_id, named = id_bytes("group", group), list(members)
 
         async def attempt() -> int:
@@ -164,7 +141,11 @@ class GroupAdmin(ClusterAdmin):
             connection = await self._cluster.connection(found.coordinator)
             request = o.RemoveMembersRequest(group_id, named, timeout_ms)
             answer, _ = await self._cluster.request(
-                connection, apis.REMOVE_MEMBERS, request, o.RemoveMembersResponse, timeout=timeout_ms / 1000 + _GRACE
+                connection,
+                apis.REMOVE_MEMBERS,
+                request,
+                o.RemoveMembersResponse,
+                timeout=timeout_ms / 1000 + GRACE_SECONDS,
             )
             if (error := _error(answer)) is not None:
                 raise error
@@ -181,8 +162,6 @@ class GroupAdmin(ClusterAdmin):
         dry_run: bool = False,
         timeout_ms: int = 30_000,
     ) -> None:
-        """Set what the group has committed (None = take it away); all or nothing, only without members; makes the
-        group. Raises `GroupHasMembers`, `UnknownTopic`, `UnknownPartition`, `OffsetConflict`. At most 5,000 at once."""
         if not 1 <= len(offsets) <= MAX_COMMIT_ENTRIES:
             raise UsageError(f"a reset is of 1 to {MAX_COMMIT_ENTRIES} partitions, not of {len(offsets)}")
         parts = []
@@ -198,28 +177,18 @@ class GroupAdmin(ClusterAdmin):
         await self._one(apis.RESET_OFFSETS, request, timeout_ms)
 
     async def alter_group(
-        self,
-        group: GroupName,
-        set: Mapping[str, Any] | None = None,
-        remove: Iterable[str] = (),
-        *,
-        timeout_ms: int = 30_000,
+        self, group: GroupName, set: Mapping[str, Any] | None, remove: Iterable[str], *, timeout_ms: int
     ) -> None:
-        """Configure a group: `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms`,
-        `max.members`. Raises `InvalidConfig`, `UnknownGroup`."""
         configs = {key: str(value) for key, value in (set or {}).items()}
         request = o.AlterGroupRequest(id_bytes("group", group), configs, list(remove), timeout_ms)
         await self._one(apis.ALTER_GROUP, request, timeout_ms)
 
     async def _one(self, api: apis.Api, request: Any, timeout_ms: int) -> None:
-        result: o.GroupResult = await self._once(api, request, o.GroupResult, timeout_ms)
+        result = await self._executor.write(api, request, o.GroupResult, timeout_ms)
         if (error := _error(result)) is not None:
             raise error
 
-    # -- export and import --------------------------------------------------------------------------------
-
     async def export_group_offsets(self, group: GroupName) -> dict[str, Any]:
-        """What the group has committed, as plain data for a file; `import_group_offsets` takes it."""
         offsets = await self.group_offsets(group)
         return {
             "format": EXPORT_FORMAT,
@@ -231,10 +200,8 @@ class GroupAdmin(ClusterAdmin):
         }
 
     async def import_group_offsets(
-        self, data: Mapping[str, Any], group: GroupName | None = None, *, dry_run: bool = False
+        self, data: Mapping[str, Any], group: GroupName | None, *, dry_run: bool
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Set the offsets of an export, for its group or another one. What was set. Raises `InvalidRequest` when the
-        data are no export, and as `reset_group_offsets`."""
         try:
             if data["format"] != EXPORT_FORMAT:
                 raise InvalidRequest(f"the export has format {data['format']!r}; this FlyQ reads {EXPORT_FORMAT}")
@@ -249,6 +216,50 @@ class GroupAdmin(ClusterAdmin):
             raise InvalidRequest(f"these are no exported offsets: {error!r}") from None
         await self.reset_group_offsets(name, offsets, dry_run=dry_run)
         return offsets
+
+    async def describe(self, groups: Mapping[bytes, int] | Iterable[bytes]) -> dict[bytes, o.GroupInfo]:
+        """Members, assignments and committed offsets; a description's `error` says what is wrong with it. A mapping
+        tells how many offsets to expect of each group, from its listing."""
+        expected = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
+        found: dict[bytes, o.GroupInfo] = {}
+        async for info in self._described(expected):
+            found[info.group] = info
+        return found
+
+    async def _described(self, expected: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
+        """An answer may leave groups out that would make it too large: they are asked for again."""
+        left = list(expected)
+        while left:
+            some: list[bytes] = []
+            room = _OFFSETS_PER_RESPONSE
+            while len(some) < min(len(left), _GROUPS_PER_REQUEST) and (room > 0 or not some):
+                room -= expected[left[len(some)]]
+                some.append(left[len(some)])
+            answer = await self._executor.read(
+                apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(some), o.DescribeGroupsResponse
+            )
+            if not answer.groups:
+                raise NotAvailable("the broker described none of the groups that it was asked about")
+            for info in answer.groups:
+                yield info
+            left = left[len(answer.groups) :]
+
+    async def standings(
+        self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
+    ) -> dict[TopicPartition, OffsetLag | FlyqError]:
+        """How far partitions go beyond these offsets; see `standing`."""
+        return await standings(self._cluster, offsets, timeout=timeout, times=times)
+
+    async def reset_offsets(
+        self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False
+    ) -> None:
+        """Set committed offsets of a group without members; makes the group. All or nothing as long as they fit a
+        request, which some thousand do. Raises `GroupHasMembers`, `OffsetConflict` ..."""
+        for part in request_parts(resets):
+            request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
+            answer = await self._executor.write(apis.RESET_OFFSETS, request, o.GroupResult, timeout_ms)
+            if answer.error:
+                raise error_from_code(answer.error, answer.message, answer.details)
 
 
 def _ids(groups: Iterable[GroupName]) -> list[bytes]:
@@ -277,3 +288,17 @@ def _described(group: bytes, info: o.GroupInfo, names: Mapping[int, str]) -> Gro
         if e.topic_id in names and (offset := as_offset(e)) is not None
     }
     return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets)
+
+
+def request_parts(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:
+    """In pieces that a request may have."""
+    parts: list[list[o.ResetPartition]] = []
+    size = 0
+    for reset in resets:
+        cost = _ENTRY_BYTES + len(reset.metadata)
+        if not parts or size + cost > _REQUEST_BYTES or len(parts[-1]) >= MAX_COMMIT_ENTRIES:
+            parts.append([])
+            size = 0
+        parts[-1].append(reset)
+        size += cost
+    return parts

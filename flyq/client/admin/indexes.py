@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
@@ -52,20 +52,18 @@ class IndexRebuild(msgspec.Struct, frozen=True):
     secondary: int = 0
 
 
-class IndexAdmin(ClusterAdmin):
-    """See the module. Every call is about all replicas of the partitions that are named."""
+class IndexAdmin:
+    def __init__(self, executor: RequestExecutor) -> None:
+        self._executor = executor
+        self._cluster = executor.cluster
 
     async def describe_indexes(self, states: Sequence[PartitionDescription]) -> list[BrokerIndex]:
-        """The indexes of these partitions, as `describe_partitions` gave them: strategy, density, what is stale and
-        for how long, gaps and why. An `error` of one stands in it; a broker that does not answer leaves its replicas
-        out."""
-
         async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.IndexInfo]:
             found: list[i.IndexInfo] = []
             while refs:
                 request = i.DescribeIndexesRequest(refs)
-                response, _ = await self._cluster.request(
-                    connection, apis.DESCRIBE_INDEXES, request, i.DescribeIndexesResponse, timeout=self._aside
+                response = await self._executor.send(
+                    connection, apis.DESCRIBE_INDEXES, request, i.DescribeIndexesResponse
                 )
                 found += response.indexes
                 answered = {(index.topic_id, index.partition) for index in response.indexes}
@@ -74,17 +72,12 @@ class IndexAdmin(ClusterAdmin):
 
         found: list[BrokerIndex] = []
         for broker_id, refs in _by_broker(states):
-            answer = (await self.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
+            answer = (await self._executor.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
             if not isinstance(answer, FlyqError):
                 found += [BrokerIndex(broker_id, index) for index in answer]
         return found
 
-    async def verify_indexes(
-        self, states: Sequence[PartitionDescription], kinds: Collection[str] = ()
-    ) -> list[IndexCheck]:
-        """Compare the indexes of these partitions (only `kinds`, if any) with their logs, on every broker that holds
-        one, side by side. This reads all of the logs, once for each index. An index with a fault is built again by
-        itself."""
+    async def verify_indexes(self, states: Sequence[PartitionDescription], kinds: Collection[str]) -> list[IndexCheck]:
         wanted = [
             (broker, state, i.OFFSETS_AND_TIMES)
             for state in states
@@ -120,23 +113,17 @@ class IndexAdmin(ClusterAdmin):
             faults += response.faults
             offset = response.next_offset
 
-    async def rebuild_indexes(
-        self, states: Sequence[PartitionDescription], kinds: Sequence[str] = ()
-    ) -> list[IndexRebuild]:
-        """Let every broker build the indexes of its replicas of these partitions anew (only `kinds`, if any), in the
-        background; `describe_indexes` shows how many segments are left."""
+    async def rebuild_indexes(self, states: Sequence[PartitionDescription], kinds: Sequence[str]) -> list[IndexRebuild]:
         names = {(state.topic_id, state.partition): state.topic for state in states}
 
         async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.RebuildResult]:
             request = i.RebuildIndexesRequest(refs, list(kinds))
-            response, _ = await self._cluster.request(
-                connection, apis.REBUILD_INDEXES, request, i.RebuildIndexesResponse, timeout=self._aside
-            )
+            response = await self._executor.send(connection, apis.REBUILD_INDEXES, request, i.RebuildIndexesResponse)
             return response.partitions
 
         found: list[IndexRebuild] = []
         for broker_id, refs in _by_broker(states):
-            answer = (await self.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
+            answer = (await self._executor.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
             if isinstance(answer, FlyqError):
                 found += [IndexRebuild(broker_id, names[r.topic_id, r.partition], r.partition, 0, answer) for r in refs]
                 continue

@@ -1,0 +1,87 @@
+"""Routing, retries and timeouts of admin requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.model.errors import (
+    BrokerUnreachable,
+    FlyqError,
+)
+from flyq.model.messages import core as m
+from flyq.protocol.apis import Api
+
+T = TypeVar("T")
+R = TypeVar("R", bound=m.Message)
+
+GRACE_SECONDS = 2.0
+"""How much longer the client waits than the timeout that it gives the broker."""
+_CONTROLLER_SECONDS = 2.0
+_BROKER_SECONDS = 3.0
+"""The limit for a connection or response when all brokers are queried, because one may be down."""
+
+
+class RequestExecutor:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.broker_timeout = min(_BROKER_SECONDS, cluster.settings.request_timeout_ms / 1000)
+
+    async def read(self, api: Api, request: m.Message, response: type[R]) -> R:
+        """A question that any broker can answer, asked again while that may help."""
+
+        async def attempt() -> R:
+            return await self.cluster.ask_any(api, request, response)
+
+        result: R = await self.cluster.retrying(attempt)
+        return result
+
+    async def write(self, api: Api, request: m.Message, response: type[R], timeout_ms: int) -> R:
+        """A change goes to the controller if that can be reached, else to any broker, which passes it on. It is sent
+        once: after a lost answer its outcome is unknown, and repeating it could hide that it had worked."""
+        connection = await self._controller()
+        seconds = timeout_ms / 1000 + GRACE_SECONDS
+        return (await self.cluster.request(connection, api, request, response, timeout=seconds))[0]
+
+    async def _controller(self) -> Connection:
+        self.cluster.check_open()
+        controller = self.cluster.cache.controller
+        if controller is None or controller not in self.cluster.cache.brokers:
+            return await self.cluster.any_connection()
+        try:
+            async with asyncio.timeout(_CONTROLLER_SECONDS):
+                return await self.cluster.connection(controller)
+        except (TimeoutError, FlyqError):  # nothing was sent: it is away, starts, stops, or is overloaded
+            return await self.cluster.any_connection(frozenset((controller,)))
+
+    async def ask_brokers(
+        self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
+    ) -> dict[int, T | FlyqError]:
+        """Ask these brokers (None = all) side by side; what each answers, or why it does not. `ask` bounds its calls by
+        `broker_timeout` seconds."""
+        if brokers is None:
+            await self.cluster.refresh(())
+            brokers = sorted(self.cluster.cache.brokers)
+
+        async def one(broker: int) -> T | FlyqError:
+            try:
+                async with asyncio.timeout(self.broker_timeout):
+                    connection = await self.cluster.connection(broker)
+                return await ask(connection)
+            except TimeoutError:
+                return BrokerUnreachable(f"broker {broker} took no connection within {self.broker_timeout:g} s")
+            except FlyqError as error:
+                return error
+
+        wanted = list(brokers)
+        return dict(zip(wanted, await asyncio.gather(*map(one, wanted)), strict=True))
+
+    async def send(self, connection: Connection, api: Api, request: m.Message, response: type[R]) -> R:
+        """Send a request to one broker and wait up to `broker_timeout` seconds."""
+        return (await self.cluster.request(connection, api, request, response, timeout=self.broker_timeout))[0]
+
+    async def broadcast(self, api: Api, request: m.Message, response: type[R]) -> dict[int, R | FlyqError]:
+        return await self.ask_brokers(lambda connection: self.send(connection, api, request, response))

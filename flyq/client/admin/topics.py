@@ -1,0 +1,228 @@
+"""Topics, configurations, offsets and logs: everything about a cluster that is not reading or writing records."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leaders import Led, ask_leaders, first_error, list_offsets
+from flyq.model.errors import FlyqError, UsageError, error_from_code
+from flyq.model.ids import TopicPartition
+from flyq.model.messages import core as m
+from flyq.model.messages import log as lm
+from flyq.model.nearest import did_you_mean
+from flyq.protocol import apis
+from flyq.protocol.apis import Api
+
+OFFSETS = {"earliest": m.AT_EARLIEST, "latest": m.AT_LATEST, "log_end": m.AT_LOG_END}
+
+
+class TopicOutcome(msgspec.Struct, frozen=True):
+    """What became of a topic in a call about several; `error` None = it was done."""
+
+    name: str
+    topic_id: int
+    partitions: int
+    error: FlyqError | None = None
+
+
+class BrokerLog(msgspec.Struct, frozen=True):
+    """A replica's log, and the broker that holds it."""
+
+    broker_id: int
+    log: m.LogInfo
+
+
+class TopicAdmin:
+    def __init__(self, executor: RequestExecutor) -> None:
+        self._executor = executor
+        self._cluster = executor.cluster
+
+    async def create_topics(
+        self,
+        topics: Mapping[str, Mapping[str, Any] | None] | Iterable[str],
+        *,
+        timeout_ms: int,
+        validate_only: bool,
+        raise_errors: bool,
+    ) -> dict[str, TopicOutcome]:
+        specs = topics if isinstance(topics, Mapping) else dict.fromkeys(_names(topics))
+        new = [_new_topic(name, spec or {}) for name, spec in specs.items()]
+        request = m.CreateTopicsRequest(new, timeout_ms, validate_only)
+        return await self._change(apis.CREATE_TOPICS, request, list(specs), timeout_ms, raise_errors)
+
+    async def delete_topics(
+        self, topics: Iterable[str], *, timeout_ms: int, raise_errors: bool
+    ) -> dict[str, TopicOutcome]:
+        names = _names(topics)
+        request = m.DeleteTopicsRequest(names, timeout_ms)
+        return await self._change(apis.DELETE_TOPICS, request, names, timeout_ms, raise_errors)
+
+    async def alter_topics(
+        self, topics: Mapping[str, Mapping[str, Any]], *, timeout_ms: int, validate_only: bool, raise_errors: bool
+    ) -> dict[str, TopicOutcome]:
+        changes = [_alteration(name, spec) for name, spec in topics.items()]
+        request = m.AlterTopicsRequest(changes, timeout_ms, validate_only)
+        return await self._change(apis.ALTER_TOPICS, request, list(topics), timeout_ms, raise_errors)
+
+    async def describe_topics(
+        self, topics: Iterable[str] | None, *, raise_errors: bool
+    ) -> dict[str, m.TopicDescription]:
+        found: dict[str, m.TopicDescription] = {}
+        names = None if topics is None else _names(topics)
+        page = ""
+        while True:
+            request = m.DescribeTopicsRequest(names, page)
+            response = await self._executor.read(apis.DESCRIBE_TOPICS, request, m.DescribeTopicsResponse)
+            found.update((topic.name, topic) for topic in response.topics)
+            page = response.next_page
+            if not page:
+                break
+        for topic in found.values():
+            if topic.error and raise_errors:
+                raise error_from_code(topic.error, topic.message, topic.details)
+        return found
+
+    async def list_offsets(self, at: Mapping[TopicPartition, int | str]) -> dict[TopicPartition, m.OffsetResult]:
+        wanted = {}
+        for tp, where in at.items():
+            number = OFFSETS.get(where) if isinstance(where, str) else where
+            if number is None:
+                raise UsageError(f"there is no offset {where!r}{did_you_mean(str(where), OFFSETS)}")
+            wanted[tp] = number
+        found = await list_offsets(self._cluster, wanted)
+        first_error(found)
+        return {tp: result for tp, result in found.items() if not isinstance(result, FlyqError)}
+
+    async def delete_records(
+        self, before: Mapping[TopicPartition, int], *, timeout_ms: int
+    ) -> dict[TopicPartition, int]:
+        async def ask(connection: Connection, partitions: list[Led]) -> list[lm.DeleteRecordsResult]:
+            wanted = [lm.DeleteRecordsPartition(led.topic_id, led.tp.partition, before[led.tp]) for led in partitions]
+            request = lm.DeleteRecordsRequest(wanted, timeout_ms)
+            response, _ = await self._cluster.request(
+                connection,
+                apis.DELETE_RECORDS,
+                request,
+                lm.DeleteRecordsResponse,
+                timeout=timeout_ms / 1000 + GRACE_SECONDS,
+            )
+            return response.partitions
+
+        found = await ask_leaders(self._cluster, before, ask, timeout=timeout_ms / 1000 + GRACE_SECONDS)
+        first_error(found)
+        return {tp: result.log_start_offset for tp, result in found.items() if not isinstance(result, FlyqError)}
+
+    async def describe_logs(
+        self, topics: Iterable[str] | None, *, segments: bool, details: bool, raise_errors: bool
+    ) -> list[BrokerLog]:
+        names = None if topics is None else _names(topics)
+
+        async def ask(connection: Connection) -> list[m.LogInfo]:
+            found: list[m.LogInfo] = []
+            page: list[Any] | None = None
+            while True:
+                request = m.DescribeLogsRequest(names, page, segments or details, details=details)
+                response, _ = await self._cluster.request(
+                    connection,
+                    apis.DESCRIBE_LOGS,
+                    request,
+                    m.DescribeLogsResponse,
+                    timeout=None if details else self._executor.broker_timeout,  # the disk takes its time
+                )
+                found += response.partitions
+                page = response.next_page
+                if page is None:
+                    return found
+
+        logs: list[BrokerLog] = []
+        for broker_id, found in (await self._executor.ask_brokers(ask)).items():
+            if not isinstance(found, FlyqError):
+                logs += [BrokerLog(broker_id, log) for log in found]
+            elif raise_errors:
+                raise found
+        return logs
+
+    async def _refresh_metadata(self, names: list[str]) -> None:
+        """What this client uses of the changed topics is brought up to date; producers and consumers go on meanwhile
+        with what they know."""
+        used = [name for name in names if name in self._cluster.cache.topics or name in self._cluster.cache.errors]
+        if used:
+            try:
+                await self._cluster.refresh(used)
+            except FlyqError:
+                return  # the change is done; who meets older metadata asks again
+
+    async def _change(
+        self, api: Api, request: m.Message, names: list[str], timeout_ms: int, raise_errors: bool
+    ) -> dict[str, TopicOutcome]:
+        """A change of topics, sent once; see `_once`."""
+        response = await self._executor.write(api, request, m.TopicsResponse, timeout_ms)
+        outcomes: dict[str, TopicOutcome] = {}
+        for name, result in zip(names, response.topics, strict=True):
+            error = error_from_code(result.error, result.message, result.details) if result.error else None
+            outcomes[name] = TopicOutcome(name, result.topic_id, result.partitions, error)
+        await self._refresh_metadata(names)
+        if raise_errors:
+            for outcome in outcomes.values():
+                if outcome.error is not None:
+                    raise outcome.error
+        return outcomes
+
+    async def list_topics(self) -> list[m.TopicInfo]:
+        found: list[m.TopicInfo] = []
+        page = ""
+        while True:
+            response = await self._executor.read(apis.METADATA, m.MetadataRequest(after=page), m.MetadataResponse)
+            found += response.topics
+            page = response.next_page
+            if not page:
+                return found
+
+
+def _names(topics: Iterable[str]) -> list[str]:
+    if isinstance(topics, str):
+        raise UsageError(f"a list of topic names is wanted: [{topics!r}]")
+    return list(dict.fromkeys(topics))
+
+
+def _known_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
+    for key in spec:
+        if key not in known:
+            raise UsageError(f"topic {name!r}: there is no {key!r}{did_you_mean(str(key), known)}")
+
+
+def _number(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
+    value = spec.get(key, default)
+    if type(value) is not int:
+        raise UsageError(f"topic {name!r}: {key} is a number, not {value!r}")
+    return value
+
+
+def _new_topic(name: str, spec: Mapping[str, Any]) -> m.NewTopic:
+    _known_keys(name, spec, ("num_partitions", "replication_factor", "configs"))
+    return m.NewTopic(
+        name,
+        _number(name, spec, "num_partitions", 1),
+        _number(name, spec, "replication_factor", 0),
+        config_strings(spec.get("configs") or {}),
+    )
+
+
+def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
+    _known_keys(name, spec, ("set", "remove", "num_partitions"))
+    return m.TopicAlteration(
+        name,
+        config_strings(spec.get("set") or {}),
+        list(spec.get("remove") or ()),
+        _number(name, spec, "num_partitions", 0),
+    )
+
+
+def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
+    """Values as users write them in Python, as the protocol has them."""
+    return {key: str(value).lower() if isinstance(value, bool) else str(value) for key, value in configs.items()}
