@@ -1,4 +1,4 @@
-"""`flyq.connect`: where every use of the client starts."""
+"""`flyq.connect` and the asyncio `Client`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from flyq.security.tls.port_tls import client_tls
 
 
 class Client:
-    """One cluster, seen from one event loop. Made by `connect`; an async context manager."""
+    """A cluster client bound to one event loop. Create it with `connect` and use it in `async with`."""
 
     def __init__(
         self,
@@ -79,9 +79,15 @@ class Client:
         await self.aclose()
 
     async def start(self) -> None:
-        """Reach the cluster. Raises `BrokerUnreachable`, which names every address tried and what came back."""
+        """Connect to the cluster. `async with` calls this.
+
+        Raises:
+            BrokerUnreachable: No bootstrap broker responded. The message lists each address and its error.
+            AuthenticationFailed: The credentials were rejected.
+            UsageError: The client was already started or closed.
+        """
         if self._cluster is not None or self._closed:
-            raise UsageError("a client is started once")
+            raise UsageError("a client can only be started once; create a new one")
         reuse_freed_memory()
         if isinstance(self._ssl, str | bool):
             self._ssl = await asyncio.to_thread(client_tls, self._ssl if isinstance(self._ssl, str) else "")
@@ -95,7 +101,7 @@ class Client:
             raise
 
     async def aclose(self) -> None:
-        """Close consumers, deliver what producers hold, close the connections: each within `close_timeout_ms`."""
+        """Close consumers, flush and close producers, then disconnect. Each step may take `close_timeout_ms`."""
         if self._cluster is not None:
             self._cluster.check_loop()
         self._closed = True
@@ -109,7 +115,7 @@ class Client:
 
     @property
     def admin(self) -> Admin:
-        """Topics, configurations, offsets and logs."""
+        """The admin client."""
         return Admin(self._open_cluster())
 
     def producer(
@@ -126,8 +132,29 @@ class Client:
         delivery_timeout_ms: int = 120_000,
         partitioner: str = "",
     ) -> Producer:
-        """A producer; docs/guides/client.md explains the settings. Raises `UsageError` for values that make no
-        sense."""
+        """Create a producer.
+
+        Args:
+            acks: Wait for no acknowledgement (`0`), the leader (`1`) or all in-sync replicas (`"all"`).
+            enable_idempotence: Prevent duplicates from retries. `None` enables it if `acks="all"`.
+            linger_ms: How long a batch may wait for more records.
+            batch_size: The batch size limit in bytes. A larger record gets its own batch.
+            buffer_memory: The maximum bytes of undelivered records.
+            max_in_flight: The maximum number of requests in flight per broker.
+            max_request_bytes: The size limit of requests and records. With `None`, requests hold up to 4 MiB and a
+                larger record is sent alone.
+            compression: `"none"`, `"gzip"`, `"zstd"`, `"lz4"` or `"snappy"`.
+            delivery_timeout_ms: The time limit from sending to acknowledgement, including retries.
+            partitioner: A partitioner name. The default is the topic's.
+
+        Returns:
+            The producer, which is a context manager.
+
+        Raises:
+            UsageError: A setting is invalid.
+            UnsupportedCodec: The compression codec is unknown.
+            ClientClosed: The client is closed.
+        """
         settings = ProducerSettings(
             acks=acks,
             enable_idempotence=enable_idempotence,
@@ -167,12 +194,38 @@ class Client:
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
     ) -> Consumer:
-        """A consumer of all partitions of `topics`, of the `partitions` given, or of none until `assign`. With a
-        `group_id` the partitions of `topics` are shared with the group's other members, and what was done is committed;
-        with `partitions` it is only committed. `listener`: a `RebalanceListener`. docs/guides/client.md explains the
-        settings. Raises `UsageError` for values that make no sense."""
+        """Create a consumer. Without topics or partitions, it reads nothing until `assign`.
+
+        Args:
+            *topics: The topics to read. Members of a group share their partitions.
+            partitions: Partitions to assign manually. With `group_id`, the consumer commits but does not join.
+            group_id: The consumer group.
+            group_instance_id: The ID for static membership.
+            partition_assignment_strategy: An assignor name. The default is the group's.
+            max_poll_interval_ms: How long a member may process records before it loses its partitions.
+            enable_auto_commit: Commit processed records periodically.
+            auto_commit_interval_ms: The interval between automatic commits.
+            listener: A `RebalanceListener`.
+            auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
+                `None` is like `"latest"`, except that an existing group does not skip records.
+            fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
+            fetch_min_bytes: The amount of data that completes a fetch early.
+            fetch_max_bytes: The size limit of a fetch response.
+            max_partition_fetch_bytes: The size limit per partition in a fetch response.
+            prefetch_bytes: The size of the buffer for fetched records.
+            max_poll_records: The default `max_records` of `getmany` and `batches`.
+            max_decompressed_bytes: The size limit of a decompressed batch.
+            check_crcs: Verify the checksum of each batch.
+
+        Returns:
+            The consumer, which is a context manager.
+
+        Raises:
+            UsageError: A setting is invalid or requires `group_id`.
+            ClientClosed: The client is closed.
+        """
         if any(not isinstance(topic, str) for topic in topics):
-            raise UsageError("topics are names; partitions are given as partitions=[TopicPartition(...)]")
+            raise UsageError("topics must be strings; pass partitions as partitions=[TopicPartition(...)]")
         settings = ConsumerSettings(
             auto_offset_reset="latest" if auto_offset_reset is None else auto_offset_reset,
             fetch_max_wait_ms=fetch_max_wait_ms,
@@ -217,11 +270,27 @@ class Client:
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
     ) -> AsyncIterator[ConsumerRecord]:
-        """Records of a topic in which `field` (`key`, `header:NAME`, `json:PATH`, `cbor:PATH`; one of the topic's
-        `index.secondary`) has `value`, or begins with it (`prefix`): within a partition by offset, between them by
-        timestamp. What the topic holds when this begins is searched. `start`, by partition, is where to go on: the
-        offset of the last record that was given, or, oldest first, the one behind it. Raises `UnknownIndex`, which
-        names the fields that there are, `UnknownTopic`, `UnknownPartition`, `UsageError`."""
+        """Find records through a secondary index. Records written after the search starts are not included.
+
+        Args:
+            topic: The topic name.
+            field: A field in the topic's `index.secondary`: `key`, `header:NAME`, `json:PATH` or `cbor:PATH`.
+            value: The value to find.
+            prefix: Match every value that starts with `value`.
+            newest_first: Search from the end of the log.
+            limit: The maximum number of records, or `None` for all.
+            partitions: Partition numbers, or `None` for all.
+            start: Where to resume in each partition: the last offset returned, plus one if `newest_first` is false.
+
+        Returns:
+            An iterator of records, ordered by offset within a partition and by timestamp across partitions.
+
+        Raises:
+            UnknownIndex: The field is not indexed.
+            UnknownTopic: The topic does not exist.
+            UnknownPartition: A partition does not exist.
+            UsageError: An argument is invalid.
+        """
         what = wanted(field, value, prefix=prefix, newest_first=newest_first, limit=limit, start=start)
         async for record in look_up(self._open_cluster(), topic, what, partitions):
             yield record
@@ -261,13 +330,29 @@ def connect(
     token: str = "",
     on_state: OnState | None = None,
 ) -> Client:
-    """A client of the cluster that the addresses (`"host:port"`, `"h1:p1,h2:p2"` or a list) belong to:
+    """Create a client, which connects on entering its context or on `start()`.
 
-        async with flyq.connect("localhost:7171") as client: ...
+    Args:
+        bootstrap: `"host:port"`, a comma-separated string or a list. One reachable broker is enough.
+        client_id: A name for this client in broker logs.
+        request_timeout_ms: The time limit for one request.
+        connect_timeout_ms: The time limit for connecting to one host.
+        retry_backoff_ms: The first retry delay, which doubles with each attempt.
+        retry_backoff_max_ms: The longest retry delay.
+        metadata_max_age_ms: The interval between metadata refreshes.
+        close_timeout_ms: The time limit for each step of closing.
+        ssl: Enables TLS: the path of a PEM CA file, `True` for the system's CAs, or an `SSLContext`.
+        user: The user name for SCRAM authentication.
+        password: The user's password.
+        token: An API token, instead of `user` and `password`.
+        on_state: Called with a `StateEvent` for connection, fetch and delivery events. It must not block. `flyq.sync`
+            calls it in a background thread.
 
-    One address that answers is enough; the others are learnt from it. `ssl`: True, the file of the cluster's authority
-    (PEM), or a context; `user` with `password`, or `token`, say who you are. `on_state` is told what happens to
-    connections, reads and deliveries. Nothing is connected before `async with` (or `start`). Raises `UsageError`.
+    Returns:
+        The client.
+
+    Raises:
+        UsageError: An argument is invalid, or `flyq.sync.connect` was called inside an event loop.
     """
     settings = ClientSettings(
         client_id=client_id,

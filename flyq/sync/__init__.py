@@ -1,4 +1,4 @@
-"""FlyQ for code without asyncio: the same client, the same names, calls that wait.
+"""The synchronous client: the API of the asyncio client as blocking calls.
 
     with flyq.sync.connect("localhost:7171") as client:
         with client.producer() as producer:

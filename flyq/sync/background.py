@@ -1,7 +1,7 @@
-"""The one event loop thread of a process, which all its synchronous clients share; what it does at a fork and at exit.
+"""The event loop thread that a process's synchronous clients share, with its fork and exit handling.
 
-A thread hands a coroutine function to `run` and waits on a lock; nothing of asyncio is touched from outside the loop.
-After a fork the child has no such thread: what was connected before says so, and a new client starts a new one.
+Callers submit a coroutine function and wait on a lock; only the loop touches asyncio objects. A forked child has no
+loop thread: clients connected before the fork raise `ClientForked`, and a new client starts a new thread.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ class Background:
     def check(self) -> None:
         """May this thread wait for the loop now? Raises `ClientForked`, `UsageError` inside an event loop."""
         if self.stopped:
-            raise ClientClosed("the interpreter is ending")
+            raise ClientClosed("the interpreter is shutting down")
         if self.forked:
             raise ClientForked(
-                "this client was connected before the process forked, and its connections are the parent's; make a "
-                "client of its own in the child (a client or producer that was not used before the fork works as it is)"
+                "this client was connected before the process forked, and its connections belong to the parent; create "
+                "a new client in the child (only an unused client or producer can be inherited)"
             )
         if _get_running_loop() is not None:
             refuse_in_loop()
@@ -90,7 +90,7 @@ class Background:
         try:
             self.loop.call_soon_threadsafe(function)
         except RuntimeError:
-            raise ClientClosed("the interpreter is ending, and FlyQ's background thread has ended") from None
+            raise ClientClosed("the interpreter is shutting down; FlyQ's background thread has stopped") from None
 
     # -- life ---------------------------------------------------------------------------------------------
 
@@ -143,14 +143,14 @@ def current() -> Background:
             _current = Background()
             at_child_exit(_at_exit)
         if _current.stopped:
-            raise ClientClosed("the interpreter is ending")
+            raise ClientClosed("the interpreter is shutting down")
         return _current
 
 
 def refuse_in_loop() -> None:
     """Raises `UsageError`."""
     raise UsageError(
-        "flyq.sync waits, which would block the event loop that runs in this thread; use the asyncio client here: "
+        "flyq.sync would block the event loop running in this thread; use the asyncio client here: "
         "`async with flyq.connect(...) as client`, or call from a worker thread (asyncio.to_thread)"
     )
 

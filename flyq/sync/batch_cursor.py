@@ -1,9 +1,9 @@
-"""Records of a batch lent to a thread, and how far it has come.
+"""Tracks an application thread's progress through a fetched batch.
 
-The asyncio consumer counts them as not handed out until `settle` runs in the loop: before every other call of the
-thread and from time to time. So seek, pause, position and commits see what the thread has really had. A consumer of a
-group learns of the first record when it is handed out, so that its partition is not given back behind the thread's back
-(O3); all but the newest of what the thread has had is done.
+The asyncio consumer counts records as delivered only when `settle` runs in the loop, which happens periodically and
+before any other call. Seek, pause, position and commits therefore see exactly what the thread has received. A group
+consumer is notified of the first record immediately, so that the partition is not released during processing (O3). All
+received records except the newest count as processed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One call into the background loop, and the thread that waits for its outcome."""
+"""A blocking call into the background loop, with timeout and cancellation."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class Call(Generic[T]):
         tell(self._give_up_unless_done)
         self._done.acquire(timeout=_GRACE)
         if not self._result or self._gone:
-            raise TimeoutError("the call took longer than its flyq.sync.timeout allows")
+            raise TimeoutError("the call exceeded its flyq.sync.timeout")
 
     def _give_up_unless_done(self) -> None:
         if not self._result and self._error is None:

@@ -25,14 +25,17 @@ from flyq.sync.background import Background, current, refuse_in_loop
 from flyq.sync.consumer import Consumer, ThreadListener
 from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
+from flyq.sync.wrappers import same_doc
 
 _AT_ONCE = 500
 """Records that `lookup` brings with one call into the loop."""
 
 
 class Client:
-    """One cluster, for all threads of a process. Made by `connect`; a context manager, and connected by its first use
-    if that comes before. One that was not connected yet may be used in forked children."""
+    """A thread-safe cluster client. Create it with `connect` and use it in `with`.
+
+    It connects on first use. A client that has not connected yet can be used in forked children.
+    """
 
     def __init__(self, make: Callable[[], api.Client]) -> None:
         self._make = make
@@ -55,17 +58,21 @@ class Client:
 
     @property
     def settings(self) -> ClientSettings:
-        """With defaults."""
+        """The effective settings."""
         return self._inner.settings
 
     @property
     def events(self) -> Notifier:
-        """What has happened, counted by kind."""
+        """The state events, counted by kind."""
         return (self._in_child or self)._inner.events
 
     def start(self) -> None:
-        """Reach the cluster, unless that is done. The first use does it, too; a failed attempt may be repeated. Raises
-        `BrokerUnreachable`, which names every address tried and what came back."""
+        """Connect to the cluster, unless already connected. A failed attempt can be repeated.
+
+        Raises:
+            BrokerUnreachable: No bootstrap broker responded. The message lists each address and its error.
+            AuthenticationFailed: The credentials were rejected.
+        """
         self._connected()
 
     def _connected(self) -> Background:
@@ -94,8 +101,10 @@ class Client:
             return self._background
 
     def close(self) -> None:
-        """Close consumers, deliver what producers hold, close the connections: each within `close_timeout_ms`. A
-        forked child closes only the connections that it opened."""
+        """Close consumers, flush and close producers, then disconnect. Each step may take `close_timeout_ms`.
+
+        A forked child closes only the connections that it opened.
+        """
         background = self._background
         if background is None:
             self._closed = True
@@ -109,10 +118,11 @@ class Client:
 
     @property
     def admin(self) -> Admin:
-        """Topics, configurations, offsets and logs."""
+        """The admin client."""
         background = self._connected()
         return Admin(background, self._inner.admin)
 
+    @same_doc(api.Client.producer)
     def producer(
         self,
         *,
@@ -127,8 +137,6 @@ class Client:
         delivery_timeout_ms: int = 120_000,
         partitioner: str = "",
     ) -> Producer:
-        """A producer; docs/guides/client.md explains the settings. Raises `UsageError` for values that make no
-        sense."""
         make = partial(
             api.Client.producer,
             acks=acks,
@@ -160,6 +168,7 @@ class Client:
             self._in_child = Client(self._make)
         return self._in_child
 
+    @same_doc(api.Client.consumer)
     def consumer(
         self,
         *topics: str,
@@ -181,10 +190,6 @@ class Client:
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
     ) -> Consumer:
-        """A consumer of all partitions of `topics`, of the `partitions` given, or of none until `assign`. With a
-        `group_id` the partitions of `topics` are shared with the group's other members, and what was done is committed;
-        with `partitions` it is only committed. `listener`: a `RebalanceListener`. docs/guides/client.md explains the
-        settings. Raises `UsageError` for values that make no sense."""
         background = self._connected()
         inner = background.do(
             self._inner.consumer,
@@ -212,6 +217,7 @@ class Client:
         self._end.consumers.add(consumer)
         return consumer
 
+    @same_doc(api.Client.lookup)
     def lookup(
         self,
         topic: str,
@@ -224,11 +230,6 @@ class Client:
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
     ) -> Iterator[ConsumerRecord]:
-        """Records of a topic in which `field` (`key`, `header:NAME`, `json:PATH`, `cbor:PATH`; one of the topic's
-        `index.secondary`) has `value`, or begins with it (`prefix`): within a partition by offset, between them by
-        timestamp. What the topic holds when this begins is searched. `start`, by partition, is where to go on: the
-        offset of the last record that was given, or, oldest first, the one behind it. Raises `UnknownIndex`, which
-        names the fields that there are, `UnknownTopic`, `UnknownPartition`, `UsageError`."""
         background = self._connected()
         inner = self._inner.lookup(
             topic,
@@ -261,7 +262,7 @@ class Client:
 
 
 class ClientCloser:
-    """How a connected client is closed: by itself, at exit, or when nobody holds it any more."""
+    """Closes a connected client on `close()`, at exit or after garbage collection."""
 
     def __init__(self, client: Client, inner: api.Client, background: Background) -> None:
         self._client = weakref.ref(client)
@@ -312,6 +313,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
+@same_doc(api.connect)
 def connect(
     bootstrap: str | Sequence[str],
     *,
@@ -328,15 +330,6 @@ def connect(
     token: str = "",
     on_state: OnState | None = None,
 ) -> Client:
-    """A client of the cluster that the addresses (`"host:port"`, `"h1:p1,h2:p2"` or a list) belong to:
-
-        with flyq.sync.connect("localhost:7171") as client: ...
-
-    One address that answers is enough; the others are learnt from it. `ssl`, `user`, `password` and `token` are those
-    of `flyq.connect`. `on_state` is told, in a background thread, what
-    happens to connections, reads and deliveries. Nothing is connected before `with` or the first use. Raises
-    `UsageError`, also inside an event loop.
-    """
     if asyncio._get_running_loop() is not None:
         refuse_in_loop()
     return Client(

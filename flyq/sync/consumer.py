@@ -1,4 +1,4 @@
-"""The consumer for threads: whole batches are lent to the one that iterates, so a record costs no call."""
+"""The synchronous consumer. Iteration takes whole batches from the loop, to avoid a thread switch per record."""
 
 from __future__ import annotations
 
@@ -24,24 +24,26 @@ from flyq.model.ids import TopicPartition
 from flyq.sync.background import Background
 from flyq.sync.batch_cursor import BatchCursor
 from flyq.sync.executor import DaemonExecutor
-from flyq.sync.wrappers import blocking, in_loop
+from flyq.sync.wrappers import blocking, in_loop, same_doc
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 _SETTLE_SECONDS = 0.05
-"""A thread that works longer on what it was lent says after that how far it has come."""
+"""How often an iterating thread reports its position to the loop."""
 _AT_ONCE = 500
 """Records that `backwards` brings with one call into the loop."""
 
-_BUSY = "another thread is asking for records of this consumer; one at a time may"
+_BUSY = "another thread is reading from this consumer; use one consumer per thread"
 
 _now = SystemClock().monotonic
 
 
 class Consumer:
-    """Made by `client.consumer(...)`; a context manager, and started by its first use if that comes before. One thread
-    at a time may ask it for records; the other methods may be called from any."""
+    """A blocking consumer. Create it with `client.consumer(...)` and use it in `with`.
+
+    It starts on first use. Only one thread at a time may read records; any thread may call the other methods.
+    """
 
     def __init__(self, client: object, background: Background, inner: AsyncConsumer) -> None:
         self._client = client  # an unreferenced client closes itself
@@ -57,7 +59,7 @@ class Consumer:
 
     @property
     def settings(self) -> ConsumerSettings:
-        """With defaults."""
+        """The effective settings."""
         return self._inner.settings
 
     def __enter__(self) -> Consumer:
@@ -71,8 +73,12 @@ class Consumer:
             self._background.run(self._finish, kind)
 
     def start(self) -> None:
-        """Find the topics and where to start; then prefetching begins. Done by the first use, too. Raises
-        `UnknownTopic` and such, and `RequestTimedOut` when a position cannot be found in time."""
+        """Resolve topics and start positions, and begin prefetching, unless already started.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            RequestTimedOut: A start position could not be resolved in time.
+        """
         self._background.check()
         with self._start_lock:
             if not self._started:
@@ -80,9 +86,11 @@ class Consumer:
                 self._started = True
 
     def close(self) -> None:
-        """Stop reading; a consumer of a group commits what is done and leaves, within `close_timeout_ms`. A `for` over
-        the consumer in another thread ends; other calls under way raise `ClientClosed`. Of a parent's consumer nothing
-        is closed in a forked child."""
+        """Stop reading. A group consumer makes its final automatic commit and leaves within `close_timeout_ms`.
+
+        Iteration in another thread ends, and other calls in progress raise `ClientClosed`. In a forked child, this does
+        nothing to an inherited consumer.
+        """
         if not self._background.forked and not self._inner.is_closed:
             self._background.run(self._finish, GeneratorExit)
 
@@ -94,13 +102,13 @@ class Consumer:
 
     @property
     def is_closed(self) -> bool:
-        """Nothing can be read any more."""
+        """Whether the consumer is closed."""
         return self._inner.is_closed
 
     # -- records ------------------------------------------------------------------------------------------
 
     def __iter__(self) -> Iterator[ConsumerRecord]:
-        """Records as they come, for ever; ends when the consumer is closed. Raises as `getmany`."""
+        """Yield records until the consumer is closed. Raises the same errors as `getmany`."""
         return self._iterate()
 
     def _iterate(self) -> Iterator[ConsumerRecord]:
@@ -113,16 +121,14 @@ class Consumer:
                 raise
             yield record
 
+    @same_doc(AsyncConsumer.getone)
     def getone(self) -> ConsumerRecord:
-        """The next record; waits for one. Raises as `getmany`."""
         return self._next()
 
+    @same_doc(AsyncConsumer.getmany)
     def getmany(
         self, *, timeout_ms: int = 0, max_records: int | None = None
     ) -> dict[TopicPartition, list[ConsumerRecord]]:
-        """Records that are there, at most `max_records` (default `max_poll_records`); waits up to `timeout_ms` for
-        the first. Empty when there are none: never an error. Raises `CorruptBatch` (see `skip_corrupt`),
-        `OffsetOutOfRange`, `UnknownTopic` and other errors that no retry can help, `ClientClosed`."""
 
         async def get() -> dict[TopicPartition, list[ConsumerRecord]]:
             self._settle()
@@ -135,10 +141,8 @@ class Consumer:
         with self._poll_lock():
             return self._background.run_taking(get, unwanted)
 
+    @same_doc(AsyncConsumer.batches)
     def batches(self, *, max_records: int | None = None, timeout_ms: int | None = None) -> Iterator[ConsumerBatch]:
-        """Lists of records, for ever: as soon as `max_records` are there (default `max_poll_records`), or
-        `timeout_ms` after the first of them came (None = whatever is there). Never an empty one. Raises as
-        `getmany`; ends when the consumer is closed."""
         inner = self._inner.batches(max_records=max_records, timeout_ms=timeout_ms)
 
         async def step() -> records.ConsumerBatch | None:
@@ -159,9 +163,8 @@ class Consumer:
         finally:
             self._end(inner)
 
+    @same_doc(AsyncConsumer.backwards)
     def backwards(self, count: int, *partitions: TopicPartition) -> Iterator[ConsumerRecord]:
-        """The last `count` records of these partitions (none = all that are assigned), newest first: within a
-        partition by offset, between them by timestamp. Positions do not move."""
         inner = self._inner.backwards(count, *partitions)
 
         async def some() -> list[ConsumerRecord]:
@@ -210,11 +213,11 @@ class Consumer:
 
     # -- groups -------------------------------------------------------------------------------------------
 
+    @same_doc(GroupConsumer.subscribe)
     def subscribe(self, *topics: str) -> None:
-        """Share the partitions of these topics from now on, instead of those before. For members."""
         inner = self._inner
         if not isinstance(inner, GroupConsumer):
-            raise UsageError("subscribe is for consumers of a group: give group_id to client.consumer(...)")
+            raise UsageError("subscribe requires a consumer group: pass group_id to client.consumer(...)")
         self._run(inner.subscribe, *topics)
 
     def run(
@@ -249,11 +252,12 @@ class Consumer:
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            UsageError: An argument is invalid, or the consumer has no group.
             FlyqError: As `getmany`.
         """
         self._background.check()
         if type(concurrency) is not int or concurrency < 1:
-            raise UsageError(f"concurrency is a number from 1 on, not {concurrency!r}")
+            raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
         refuse_coroutine(handler, "handler of run()")
         pool = DaemonExecutor(concurrency, "flyq-handler")
         try:
@@ -298,7 +302,7 @@ class Consumer:
         return _PollLock(self._polling)
 
     def _next(self) -> ConsumerRecord:
-        """The next of the records lent, else the first of the next batch."""
+        """Return the next record of the current batch, or the first of the next batch."""
         polling = self._polling
         if not polling.acquire(blocking=False):
             raise UsageError(_BUSY)
@@ -355,7 +359,7 @@ async def _ended(close: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 class _PollLock:
-    """Holds the right to ask for records."""
+    """Raises `UsageError` instead of waiting if another thread is reading records."""
 
     __slots__ = ("_lock",)
 
@@ -371,8 +375,7 @@ class _PollLock:
 
 
 class ConsumerBatch:
-    """Some records in the order in which the consumer hands them out; never empty. `offsets` are what stands behind
-    them."""
+    """A non-empty list of `records`, and the `offsets` that follow them."""
 
     __slots__ = ("_background", "_inner", "offsets", "records")
 
@@ -382,8 +385,8 @@ class ConsumerBatch:
         self._inner = inner
         self._background = background
 
+    @same_doc(records.ConsumerBatch.commit)
     def commit(self) -> None:
-        """All records of this batch are done, and no others. Raises as `consumer.commit`."""
         self._background.run(self._inner.commit)
 
 
@@ -424,7 +427,7 @@ class ThreadListener:
 def refuse_coroutine(function: Any, what: str) -> None:
     """Raise `UsageError` for a coroutine function."""
     if inspect.iscoroutinefunction(function):
-        raise UsageError(f"the {what} is a plain function in flyq.sync; coroutines belong to the asyncio client")
+        raise UsageError(f"the {what} must be a plain function in flyq.sync; use flyq.connect for coroutines")
 
 
 @contextmanager

@@ -15,10 +15,20 @@ _of_thread = threading.local()
 
 @contextmanager
 def timeout(seconds: float) -> Iterator[None]:
-    """Within the block every call of `flyq.sync` of this thread that still waits after `seconds` raises `TimeoutError`,
-    and takes back what it had asked for, as far as that can be. Blocks may be nested: the nearest limit counts."""
+    """Limit the total time of this thread's blocking calls in a `with` block. If nested, the earliest deadline applies.
+
+    Args:
+        seconds: The time limit.
+
+    Returns:
+        A context manager.
+
+    Raises:
+        TimeoutError: A call was still waiting at the deadline. It is cancelled where possible.
+        UsageError: `seconds` is not a non-negative number.
+    """
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not seconds >= 0:
-        raise UsageError(f"a timeout is a number of seconds from 0 on, not {seconds!r}")
+        raise UsageError(f"timeout must be a non-negative number of seconds, not {seconds!r}")
     before: float | None = getattr(_of_thread, "until", None)
     until = _clock.monotonic() + seconds
     _of_thread.until = until if before is None else min(before, until)

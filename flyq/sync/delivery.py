@@ -1,4 +1,8 @@
-"""The outcome of one record, for threads."""
+"""Passes records from application threads to the asyncio producer, and their results back.
+
+Threads append a `Delivery` to the `Inbox`, which keeps call order and wakes the loop once for all queued records.
+Records wait there while the producer's buffer is full.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +29,7 @@ log = logging.getLogger("flyq.client")
 
 
 class Delivery:
-    """The outcome of one record: ask it as often as wanted and from as many threads. Giving up waiting does not take
-    the record back."""
+    """The thread-safe result of sending one record. A timeout while waiting does not cancel the send."""
 
     __slots__ = ("_error", "_event", "_headers", "_inbox", "_inner", "_key", "_partition", "_size", "_tell",
                  "_timestamp", "_topic", "_value")  # fmt: skip
@@ -59,13 +62,23 @@ class Delivery:
 
     @property
     def done(self) -> bool:
-        """The outcome is known."""
+        """Whether the record has been acknowledged or has failed."""
         inner = self._inner
         return inner.done if inner is not None else self._error is not None
 
     def result(self, timeout: float | None = None) -> RecordMetadata:
-        """The outcome; waits for it up to `timeout` seconds (None = for ever; `delivery_timeout_ms` bounds that).
-        Raises what the delivery failed with, `TimeoutError` when it is still open."""
+        """Wait for the record to be acknowledged.
+
+        Args:
+            timeout: Seconds to wait. With `None`, `delivery_timeout_ms` bounds the wait.
+
+        Returns:
+            The record's metadata.
+
+        Raises:
+            FlyqError: The delivery failed.
+            TimeoutError: The delivery is still pending.
+        """
         error = self.exception(timeout)
         if error is not None:
             raise error
@@ -73,7 +86,17 @@ class Delivery:
         return self._inner.result()
 
     def exception(self, timeout: float | None = None) -> FlyqError | None:
-        """Why the record was not delivered, or None; waits as `result`. Raises `TimeoutError`."""
+        """Wait for the delivery to complete.
+
+        Args:
+            timeout: Seconds to wait. With `None`, `delivery_timeout_ms` bounds the wait.
+
+        Returns:
+            The error, or `None` on success.
+
+        Raises:
+            TimeoutError: The delivery is still pending.
+        """
         if not self.done:
             self._wait(timeout)
         inner = self._inner
@@ -81,8 +104,11 @@ class Delivery:
         return None if error is None else _own(error)
 
     def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
-        """Call `callback(self)` in FlyQ's background thread once the outcome is known, at once and here when it is.
-        It must not block; what it raises is logged."""
+        """Register a completion callback. If the delivery is already complete, call it now in this thread.
+
+        Args:
+            callback: Called with this delivery in the background thread, which logs its exceptions. It must not block.
+        """
         if self.done:
             callback(self)
             return
@@ -107,7 +133,9 @@ class Delivery:
             self._inbox.background.tell(lambda: self._when_done(event.set))
         limit = seconds_left(timeout)
         if not event.wait(None if limit < 0 else limit):
-            raise TimeoutError(f"the record for {self._topic} was not acknowledged within {limit:g} s; it may still be")
+            raise TimeoutError(
+                f"the record for {self._topic} was not acknowledged within {limit:g} s; it may still be delivered"
+            )
 
     def _wake(self, waiter: Callable[[], None]) -> None:
         """Before it is given to the inbox: call this when it is done."""
@@ -130,7 +158,7 @@ class Delivery:
             background.tell(answered.set)
             answered.wait(_GRACE)
             if self._inner is None:  # else there was room at that very moment
-                raise TimeoutError(f"the buffer had no room for the record within {limit:g} s")
+                raise TimeoutError(f"the buffer was still full after {limit:g} s")
 
     # -- in the loop --------------------------------------------------------------------------------------
 
@@ -173,7 +201,7 @@ class Delivery:
     def _withdraw(self) -> None:
         """Its sender was interrupted while it waited for room."""
         if self._is_open:
-            self._fail(ClientClosed("the record was taken back: its sender was interrupted while it waited for room"))
+            self._fail(ClientClosed("the record was not sent: the call was interrupted while waiting for buffer space"))
 
     def _when_done(self, tell: Callable[[], None]) -> None:
         if self._inner is not None:
@@ -280,7 +308,7 @@ class Inbox:
         except TimeoutError:
             pass
         finally:
-            self._fail(ClientClosed("the producer closed before there was room for the record"))
+            self._fail(ClientClosed("the producer closed while the record was waiting for buffer space"))
             await self._producer.aclose(max(0, round((until - loop.time()) * 1000)))
 
     def _fail(self, error: FlyqError) -> None:

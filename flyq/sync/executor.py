@@ -1,7 +1,7 @@
-"""Worker threads for the background loop that the interpreter's end does not take away.
+"""A pool of daemon threads that remains usable during interpreter shutdown.
 
-Python forbids new work in ordinary pools before exit handlers run; a producer that delivers its last records then may
-still have to look up a host name. These threads are daemons, and there until the very end.
+Standard pools reject new work before exit handlers run, but a producer that flushes at exit may still need to resolve a
+host name.
 """
 
 from __future__ import annotations
@@ -63,6 +63,6 @@ def _for_a_loop(error: BaseException) -> BaseException:
     """What an event loop may be told: it would end itself by `SystemExit` and such, and never get a `StopIteration`."""
     if isinstance(error, Exception) and not isinstance(error, StopIteration):
         return error
-    told = RuntimeError(f"a worker thread's call ended by {error!r}")
+    told = RuntimeError(f"a call in a worker thread raised {error!r}")
     told.__cause__ = error
     return told

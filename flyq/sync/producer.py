@@ -1,4 +1,4 @@
-"""The producer for threads: its calls go through an `Inbox` into an asyncio producer of the background loop."""
+"""The synchronous producer, which passes records through an `Inbox` to an asyncio producer."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from flyq.records.builder import record_size
 from flyq.records.message import Headers, Message, own_headers
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery, Inbox
+from flyq.sync.wrappers import same_doc
 
 _wall_ms = SystemClock().wall_ms
 
@@ -36,9 +37,11 @@ class ProducerOwner(Protocol):
 
 
 class Producer:
-    """Made by `client.producer(...)`; a context manager. Its methods may be called from many threads. Records of a
-    partition are written in the order of the calls of each thread. One that has sent nothing may be used in forked
-    children."""
+    """A thread-safe producer. Create it with `client.producer(...)` and use it in `with`.
+
+    Each thread's records reach a partition in call order. A producer that has sent nothing can be used in forked
+    children.
+    """
 
     def __init__(self, client: ProducerOwner, make: Callable[[AsyncClient], AsyncProducer]) -> None:
         self._client = client  # an unreferenced client closes itself
@@ -60,7 +63,7 @@ class Producer:
 
     @property
     def settings(self) -> ProducerSettings:
-        """With defaults."""
+        """The effective settings."""
         return self._inner.settings
 
     def __enter__(self) -> Producer:
@@ -86,15 +89,31 @@ class Producer:
         partition: int | None = None,
         timestamp: int | None = None,
     ) -> Delivery:
-        """Take a record without waiting. Raises `BufferFull` when there is no room, `InvalidRecord`,
-        `ClientClosed`; a later failure is the delivery's, `RecordTooLarge` and an impossible partition too."""
+        """Enqueue a record without blocking.
+
+        Args:
+            topic: The topic name.
+            value: The value, or `None` for a tombstone.
+            key: The key.
+            headers: The record headers.
+            partition: A partition number, or `None` to use the partitioner.
+            timestamp: Milliseconds since the epoch, or `None` for the current time.
+
+        Returns:
+            The delivery, which reports all later errors, including `RecordTooLarge` and `UnknownPartition`.
+
+        Raises:
+            BufferFull: The record does not fit in the buffer.
+            InvalidRecord: A field has an invalid type or value.
+            ClientClosed: The producer is closed.
+        """
         if self._background.forked:
             self._reopen()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         if not self._inbox.has_room(delivery._size):
             raise BufferFull(
-                f"{self.buffered_bytes} of buffer_memory={self.settings.buffer_memory} bytes wait to be delivered, no "
-                f"room for {delivery._size} more; call room(), use send(), or send less"
+                f"{self.buffered_bytes} of buffer_memory={self.settings.buffer_memory} bytes are in use, with no "
+                f"room for {delivery._size} more; use send() or room() to wait, or increase buffer_memory"
             )
         self._inbox.put(delivery)
         return delivery
@@ -109,8 +128,23 @@ class Producer:
         partition: int | None = None,
         timestamp: int | None = None,
     ) -> Delivery:
-        """Take a record, waiting for nothing but room in the buffer. Raises as `send_nowait` but for `BufferFull`. A
-        call that ends with `TimeoutError` has not taken the record, nor has one that Ctrl-C ends while it waits."""
+        """Enqueue a record, blocking while the buffer is full. A timeout or Ctrl-C during that wait cancels the send.
+
+        Args:
+            topic: The topic name.
+            value: The value, or `None` for a tombstone.
+            key: The key.
+            headers: The record headers.
+            partition: A partition number, or `None` to use the partitioner.
+            timestamp: Milliseconds since the epoch, or `None` for the current time.
+
+        Returns:
+            The delivery, which reports all later errors, including `RecordTooLarge` and `UnknownPartition`.
+
+        Raises:
+            InvalidRecord: A field has an invalid type or value.
+            ClientClosed: The producer is closed.
+        """
         if self._background.forked:
             self._reopen()
         self._background.check()
@@ -131,8 +165,23 @@ class Producer:
         partition: int | None = None,
         timestamp: int | None = None,
     ) -> RecordMetadata:
-        """Send a record and wait for its acknowledgement. Raises what the delivery fails with. An interrupted call
-        may have sent the record."""
+        """Send a record and wait for its acknowledgement. An interrupted call may have sent the record.
+
+        Args:
+            topic: The topic name.
+            value: The value, or `None` for a tombstone.
+            key: The key.
+            headers: The record headers.
+            partition: A partition number, or `None` to use the partitioner.
+            timestamp: Milliseconds since the epoch, or `None` for the current time.
+
+        Returns:
+            The record's metadata.
+
+        Raises:
+            FlyqError: The record is invalid or its delivery failed.
+            TimeoutError: The `flyq.sync.timeout` expired.
+        """
         if self._background.forked:
             self._reopen()
         self._background.check()
@@ -163,6 +212,7 @@ class Producer:
 
     # -- many records -------------------------------------------------------------------------------------
 
+    @same_doc(AsyncProducer.send_many)
     def send_many(
         self,
         topic: str,
@@ -170,10 +220,6 @@ class Producer:
         *,
         partition: int | None = None,
     ) -> SendResults:
-        """Send a whole list and wait for the outcome: for each record, in order, its metadata or the error that it
-        met; one bad record does not stop the others. Records are values, (key, value) pairs or `Message`s.
-        Nothing lingers. Raises `UnknownTopic` and such for the whole list before anything is sent; an interrupted
-        call may have sent some."""
 
         async def send() -> SendResults:
             await self._inbox.drain()
@@ -185,8 +231,8 @@ class Producer:
 
     # -- room, flush, close -------------------------------------------------------------------------------
 
+    @same_doc(AsyncProducer.room)
     def room(self, size: int = 1) -> None:
-        """Wait until the buffer has room for `size` bytes; first come, first served. Raises `ClientClosed`."""
 
         async def wait() -> None:
             await self._inbox.drain()
@@ -195,9 +241,8 @@ class Producer:
         self._check_open()
         self._background.run(wait)
 
+    @same_doc(AsyncProducer.flush)
     def flush(self, timeout_ms: int | None = None) -> None:
-        """Wait until all that was taken before is delivered or has failed. Raises `DeliveryTimeout` when that takes
-        longer than `timeout_ms`; everything goes on being delivered then."""
         if self._background.forked and not self._inbox.used:
             return
         self._background.run(self._flush, timeout_ms)
@@ -215,9 +260,13 @@ class Producer:
         await self._inner.flush(left)
 
     def close(self, timeout_ms: int | None = None) -> None:
-        """Deliver what was taken and close, within `timeout_ms` (default: the client's `close_timeout_ms`). What is
-        not acknowledged by then fails with `ClientClosed`, and so does everything that still waits for room. Of a
-        parent's producer nothing is closed in a forked child."""
+        """Flush and close. Records that are not acknowledged in time fail with `ClientClosed`.
+
+        Closing in a forked child does not affect the parent's producer.
+
+        Args:
+            timeout_ms: The time limit, or `None` for the client's `close_timeout_ms`.
+        """
         if self._background.forked:
             self._inbox.closed = True
         elif not self._inbox.has_ended:
@@ -232,10 +281,10 @@ class Producer:
 
     @property
     def is_closed(self) -> bool:
-        """Nothing can be sent any more."""
+        """Whether the producer is closed."""
         return self._inbox.closed or self._inner.is_closed
 
     @property
     def buffered_bytes(self) -> int:
-        """What waits to be delivered."""
+        """The size of the undelivered records."""
         return self._inbox.waiting_bytes + self._inner.buffered_bytes

@@ -37,6 +37,13 @@ T = TypeVar("T")
 
 
 class Admin:
+    """Manages topics, groups, brokers and security. Get one from `client.admin`.
+
+    A call on several resources attempts all of them before it raises the first error. Any call can also raise
+    `NotAuthorized`, `BrokerUnreachable`, `RequestTimedOut`, `ConnectionLost` or `ClientClosed`. After a timeout or a
+    lost connection a change may have been applied, so check before repeating it.
+    """
+
     def __init__(self, cluster: Cluster) -> None:
         self._executor = RequestExecutor(cluster)
         self._topics = TopicAdmin(self._executor)
@@ -56,8 +63,23 @@ class Admin:
         validate_only: bool = False,
         raise_errors: bool = True,
     ) -> dict[str, TopicOutcome]:
-        """Create topics: `{"orders": {"num_partitions": 6, "replication_factor": 1, "configs": {...}}}`, or names.
-        Returns once every new partition can be written. Raises `TopicExists`, `InvalidName`, `InvalidConfig` ..."""
+        """Create topics and wait until every new partition accepts writes.
+
+        Args:
+            topics: Names, or a mapping such as `{"orders": {"num_partitions": 6, "replication_factor": 3, "configs":
+                {"retention.ms": "7d"}}}`.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The outcome by topic name.
+
+        Raises:
+            TopicExists: A topic already exists.
+            InvalidName: A topic name is invalid.
+            InvalidConfig: A configuration key or value is invalid.
+        """
         return await self._topics.create_topics(
             topics, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
         )
@@ -65,7 +87,19 @@ class Admin:
     async def delete_topics(
         self, topics: Iterable[str], *, timeout_ms: int = 30_000, raise_errors: bool = True
     ) -> dict[str, TopicOutcome]:
-        """Delete topics with all they hold. Returns once no broker serves them. Raises `UnknownTopic` ..."""
+        """Delete topics and their records, and wait until no broker serves them.
+
+        Args:
+            topics: Topic names.
+            timeout_ms: How long the broker may take, in milliseconds.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The outcome by topic name.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+        """
         return await self._topics.delete_topics(topics, timeout_ms=timeout_ms, raise_errors=raise_errors)
 
     async def alter_topics(
@@ -76,37 +110,101 @@ class Admin:
         validate_only: bool = False,
         raise_errors: bool = True,
     ) -> dict[str, TopicOutcome]:
-        """Change topics, each whole or not at all: `{"orders": {"set": {"retention.ms": "7d"}, "remove": [...],
-        "num_partitions": 12}}`. A removed key goes back to its default; the number of partitions can only grow."""
+        """Change configurations and partition counts, atomically for each topic.
+
+        Args:
+            topics: A mapping such as `{"orders": {"set": {"retention.ms": "7d"}, "remove": ["segment.bytes"],
+                "num_partitions": 12}}`. Removed keys return to their defaults. The partition count can only grow.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The outcome by topic name.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            InvalidConfig: A configuration key or value is invalid.
+        """
         return await self._topics.alter_topics(
             topics, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
         )
 
     async def alter_configs(self, topic: str, set: Mapping[str, Any] | None = None, remove: Iterable[str] = ()) -> None:
-        """Set configuration values of a topic, and put others back to their default."""
+        """Change the configuration of a topic.
+
+        Args:
+            topic: The topic name.
+            set: Configuration values to set.
+            remove: Keys to reset to their defaults.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            InvalidConfig: A configuration key or value is invalid.
+        """
         await self.alter_topics({topic: {"set": set or {}, "remove": list(remove)}})
 
     async def create_partitions(self, topic: str, num_partitions: int) -> None:
-        """Let a topic have `num_partitions` in all. Records with a key go to other partitions from then on."""
+        """Add partitions to a topic. This changes which partition a key maps to.
+
+        Args:
+            topic: The topic name.
+            num_partitions: The new total.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            InvalidPartitions: The total is lower than the current count, or too large.
+        """
         await self.alter_topics({topic: {"num_partitions": num_partitions}})
 
     async def describe_topics(
         self, topics: Iterable[str] | None = None, *, raise_errors: bool = True
     ) -> dict[str, m.TopicDescription]:
-        """Configuration (value and origin) and partitions of these topics (None = all). With `raise_errors=False`
-        a description's `error` tells what is wrong with it."""
+        """Describe topics.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The partitions and configuration (values and their sources) by topic name.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+        """
         return await self._topics.describe_topics(topics, raise_errors=raise_errors)
 
     async def list_offsets(self, at: Mapping[TopicPartition, int | str]) -> dict[TopicPartition, m.OffsetResult]:
-        """Offsets of partitions at "earliest", "latest" (what consumers may read up to), "log_end", or a time (ms
-        since 1970): the first record that is not older, offset -1 if there is none."""
+        """Look up offsets by position or timestamp.
+
+        Args:
+            at: For each partition `"earliest"`, `"latest"` (the high watermark), `"log_end"`, or a timestamp in
+                milliseconds since the epoch.
+
+        Returns:
+            The offset by partition. A timestamp gives the first record at or after it, or -1 if there is none.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            UsageError: A position name is unknown.
+        """
         return await self._topics.list_offsets(at)
 
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int = 30_000
     ) -> dict[TopicPartition, int]:
-        """Delete the records below these offsets (-1 = all that consumers can read). Returns the new starts of the
-        logs; a log on disk may keep more, whole segments go. Raises `OffsetOutOfRange` ..."""
+        """Advance the log start offset of partitions. Disk space is freed in whole segments.
+
+        Args:
+            before: The first offset to keep in each partition, or -1 for the high watermark.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Returns:
+            The new log start offset by partition.
+
+        Raises:
+            OffsetOutOfRange: An offset is past the high watermark.
+        """
         return await self._topics.delete_records(before, timeout_ms=timeout_ms)
 
     async def describe_logs(
@@ -117,33 +215,69 @@ class Admin:
         details: bool = False,
         raise_errors: bool = True,
     ) -> list[BrokerLog]:
-        """The logs of these topics (None = all) on every broker: watermarks, size, segments, index density, health.
-        With `details` also what only the disk knows of each segment: records, times, what is open.
-        Raises `BrokerUnreachable` when a broker does not answer; with `raise_errors=False` its logs are left out."""
+        """Describe the logs on all brokers.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            segments: Include the list of segments.
+            details: Include the segments with record counts and timestamps, which are read from disk.
+            raise_errors: If false, omit brokers that fail to respond.
+
+        Returns:
+            The watermarks, size, index density and health of each replica.
+
+        Raises:
+            BrokerUnreachable: A broker did not respond.
+        """
         return await self._topics.describe_logs(topics, segments=segments, details=details, raise_errors=raise_errors)
 
     async def list_topics(self) -> list[m.TopicInfo]:
-        """All topics with their partitions, leaders and replicas, by name."""
+        """Return all topics with their partitions, leaders and replicas, sorted by name."""
         return await self._topics.list_topics()
 
     # -- groups ---------------------------------------------------------------------------------------------
 
     async def list_groups(self) -> list[o.GroupListing]:
-        """All groups, in the order of their ids (bytes)."""
+        """Return all consumer groups, sorted by ID."""
         return await self._groups.list_groups()
 
     async def describe_groups(
         self, groups: Iterable[GroupName], *, raise_errors: bool = True
     ) -> dict[bytes, GroupDescription]:
-        """Members, assignment, committed offsets and configuration. Raises `UnknownGroup`, or gives it as `error`."""
+        """Describe consumer groups.
+
+        Args:
+            groups: Group IDs.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The members, assignments, committed offsets and configuration by group ID.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+        """
         return await self._groups.describe_groups(groups, raise_errors=raise_errors)
 
     async def group_offsets(self, group: GroupName) -> dict[TopicPartition, OffsetAndMetadata]:
-        """All that the group has committed, as it is after the call began."""
+        """Fetch a group's committed offsets, including every commit completed before this call.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            The committed offset by partition.
+        """
         return await self._groups.group_offsets(group)
 
     async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
-        """How far the group is behind the end of what it has committed for: records and seconds."""
+        """Measure a group's lag.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            The lag in records and seconds for each partition that has a committed offset.
+        """
         return await self._groups.group_lag(group)
 
     async def delete_groups(
@@ -154,8 +288,21 @@ class Admin:
         timeout_ms: int = 30_000,
         raise_errors: bool = True,
     ) -> dict[bytes, FlyqError | None]:
-        """Delete groups without members, with all their offsets; why not, for each. Raises `GroupHasMembers`,
-        `UnknownGroup`."""
+        """Delete empty groups and their committed offsets.
+
+        Args:
+            groups: Group IDs.
+            dry_run: Validate the request without applying it.
+            timeout_ms: How long the broker may take, in milliseconds.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The error by group ID, or `None` on success.
+
+        Raises:
+            GroupHasMembers: The group has active members.
+            UnknownGroup: The group does not exist.
+        """
         return await self._groups.delete_groups(
             groups, dry_run=dry_run, timeout_ms=timeout_ms, raise_errors=raise_errors
         )
@@ -163,8 +310,19 @@ class Admin:
     async def remove_group_members(
         self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int = 30_000
     ) -> int:
-        """Put members out of the group (none named = all); those that live hear it and may join again. How many are on
-        their way out. Raises `UnknownGroup` and what hinders finding the coordinator."""
+        """Remove members from a group. Members that are still running may rejoin.
+
+        Args:
+            group: The group ID.
+            members: Member IDs. Empty means all.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Returns:
+            The number of members being removed.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+        """
         return await self._groups.remove_group_members(group, members, timeout_ms=timeout_ms)
 
     async def reset_group_offsets(
@@ -175,8 +333,20 @@ class Admin:
         dry_run: bool = False,
         timeout_ms: int = 30_000,
     ) -> None:
-        """Set what the group has committed (None = take it away); all or nothing, only without members; makes the
-        group. Raises `GroupHasMembers`, `UnknownTopic`, `UnknownPartition`, `OffsetConflict`. At most 5,000 at once."""
+        """Atomically set the committed offsets of an empty group, creating the group if needed.
+
+        Args:
+            group: The group ID.
+            offsets: New offsets for 1 to 5,000 partitions. `None` deletes a committed offset.
+            dry_run: Validate the request without applying it.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Raises:
+            GroupHasMembers: The group has active members.
+            UnknownTopic: A topic does not exist.
+            UnknownPartition: A partition does not exist.
+            OffsetConflict: An offset was changed concurrently.
+        """
         await self._groups.reset_group_offsets(group, offsets, dry_run=dry_run, timeout_ms=timeout_ms)
 
     async def alter_group(
@@ -187,37 +357,76 @@ class Admin:
         *,
         timeout_ms: int = 30_000,
     ) -> None:
-        """Configure a group: `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms`,
-        `max.members`. Raises `InvalidConfig`, `UnknownGroup`."""
+        """Change the configuration of a group.
+
+        Args:
+            group: The group ID.
+            set: Values for `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms` or
+                `max.members`.
+            remove: Keys to reset to their defaults.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Raises:
+            InvalidConfig: A configuration key or value is invalid.
+            UnknownGroup: The group does not exist.
+        """
         await self._groups.alter_group(group, set, remove, timeout_ms=timeout_ms)
 
     async def export_group_offsets(self, group: GroupName) -> dict[str, Any]:
-        """What the group has committed, as plain data for a file; `import_group_offsets` takes it."""
+        """Export a group's committed offsets.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            JSON-serializable data for `import_group_offsets`.
+        """
         return await self._groups.export_group_offsets(group)
 
     async def import_group_offsets(
         self, data: Mapping[str, Any], group: GroupName | None = None, *, dry_run: bool = False
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Set the offsets of an export, for its group or another one. What was set. Raises `InvalidRequest` when the
-        data are no export, and as `reset_group_offsets`."""
+        """Apply exported offsets, as `reset_group_offsets` does.
+
+        Args:
+            data: The result of `export_group_offsets`.
+            group: The target group, or `None` for the exported one.
+            dry_run: Validate the request without applying it.
+
+        Returns:
+            The offsets that were set.
+
+        Raises:
+            InvalidRequest: `data` is not a supported export.
+            GroupHasMembers: The group has active members.
+        """
         return await self._groups.import_group_offsets(data, group, dry_run=dry_run)
 
     # -- cluster --------------------------------------------------------------------------------------------
 
     async def describe_cluster(self) -> c.DescribeClusterResponse:
-        """Brokers (addresses, rack, fenced or not, incarnation, what they hold), controller, numbers of partitions."""
+        """Return the brokers, the controller and partition counts."""
         return await self._executor.read(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest(), c.DescribeClusterResponse)
 
     async def describe_brokers(self) -> dict[int, b.DescribeBrokerResponse | FlyqError]:
-        """What every broker tells of itself (process, disk, clock, certificates, why it needs attention), or why it
-        does not."""
+        """Return each broker's process, disk, clock, certificate and health status, or its error, by broker ID."""
         return await self._executor.broadcast(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse)
 
     async def describe_partitions(
         self, topics: Iterable[str] | None = None, *, unhealthy_only: bool = False
     ) -> list[c.PartitionDescription]:
-        """Leadership of the partitions of these topics (None = all), how far followers are, and why a partition is
-        unhealthy. Leaders that do not answer leave their followers' progress unknown. Raises `UnknownTopic`."""
+        """Describe the leadership, replication and health of partitions.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            unhealthy_only: Omit healthy partitions.
+
+        Returns:
+            Descriptions sorted by topic and partition. Follower progress is missing if the leader does not respond.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+        """
         return await self._cluster.describe_partitions(topics, unhealthy_only=unhealthy_only)
 
     async def elect_leaders(
@@ -228,7 +437,21 @@ class Admin:
         validate_only: bool = False,
         raise_errors: bool = True,
     ) -> dict[TopicPartition, ElectionOutcome]:
-        """Let the first replica of each partition lead again (M8). Raises `NotEnoughReplicas` when one cannot ..."""
+        """Run a preferred leader election.
+
+        Args:
+            partitions: The partitions whose first replica should become the leader.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The outcome by partition.
+
+        Raises:
+            NotEnoughReplicas: A preferred replica is not eligible.
+            UnknownTopic: A topic does not exist.
+        """
         return await self._cluster.elect_leaders(
             partitions, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
         )
@@ -242,8 +465,21 @@ class Admin:
         timeout_ms: int = 30_000,
         validate_only: bool = False,
     ) -> c.RecoverPartitionResponse:
-        """Accept what `broker` still has of a partition that nobody may lead (M5): records may be lost for good. It is
-        done at exactly the epochs of `state` and the incarnation of `broker`; else raises `MetadataConflict`."""
+        """Force a leader on a partition that has no eligible replica. Acknowledged records may be lost permanently.
+
+        Args:
+            state: The partition, as returned by `describe_partitions`.
+            broker: The broker whose replica to accept, as returned by `describe_cluster`.
+            reason: The operator's reason, which is recorded.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The result of the election.
+
+        Raises:
+            MetadataConflict: The partition's epochs or the broker's incarnation changed after they were described.
+        """
         request = c.RecoverPartitionRequest(
             topic_id=state.topic_id,
             partition=state.partition,
@@ -258,7 +494,7 @@ class Admin:
         return await self._executor.write(apis.RECOVER_PARTITION, request, c.RecoverPartitionResponse, timeout_ms)
 
     async def describe_cluster_configs(self) -> dict[str, m.ConfigValue]:
-        """What a topic has that sets nothing itself: value and origin."""
+        """Return the cluster-wide topic defaults, with the source of each value."""
         found = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest(), c.DescribeConfigsResponse)
         return found.configs
 
@@ -271,8 +507,22 @@ class Admin:
         timeout_ms: int = 30_000,
         validate_only: bool = False,
     ) -> dict[str, str]:
-        """Set cluster-wide values of topic configurations, put others back; returns all that are set then. With
-        `expected` only if these keys are set so now (None = not set): else raises `MetadataConflict`."""
+        """Change the cluster-wide topic defaults.
+
+        Args:
+            set: Configuration values to set.
+            remove: Keys to reset to their defaults.
+            expected: Apply the change only if these keys have these values. `None` means that a key is not set.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            All cluster-wide values that are set after the change.
+
+        Raises:
+            InvalidConfig: A configuration key or value is invalid.
+            MetadataConflict: `expected` does not match.
+        """
         request = c.AlterConfigsRequest(
             config_strings(set or {}),
             list(remove),
@@ -284,24 +534,55 @@ class Admin:
         return found.configs
 
     async def describe_raft(self) -> dict[int, c.DescribeRaftResponse | FlyqError]:
-        """What every broker says of Raft, or why it does not answer."""
+        """Return each broker's view of the Raft quorum, or its error, by broker ID."""
         return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse)
 
     async def transfer_raft(
         self, target: int | None = None, *, timeout_ms: int = 10_000, validate_only: bool = False
     ) -> c.TransferRaftResponse:
-        """Let another broker lead Raft (None = whoever is best). The answer says who does. Raises `UnknownBroker`,
-        `NotAvailable`, `NotLeader` when nobody leads it now."""
+        """Transfer Raft leadership, and with it the controller role.
+
+        Args:
+            target: A broker ID, or `None` to let the controller choose.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The response, which names the leader.
+
+        Raises:
+            UnknownBroker: `target` is not a known broker.
+            NotLeader: No Raft leader is elected.
+            NotAvailable: Leadership cannot be transferred now.
+        """
         return await self._cluster.transfer_raft(target, timeout_ms=timeout_ms, validate_only=validate_only)
 
     async def describe_health(self, *, raise_errors: bool = True) -> dict[int, list[str]]:
-        """For every broker, why it needs attention; an empty list = healthy. Raises `BrokerUnreachable`; with
-        `raise_errors=False` that is the broker's reason."""
+        """Check the health of all brokers.
+
+        Args:
+            raise_errors: If false, report a failure to respond as that broker's problem.
+
+        Returns:
+            The problems by broker ID. A healthy broker has an empty list.
+
+        Raises:
+            BrokerUnreachable: A broker did not respond.
+        """
         return await self._cluster.describe_health(raise_errors=raise_errors)
 
     async def ask_brokers(
         self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
     ) -> dict[int, T | FlyqError]:
+        """Call a coroutine function concurrently with a connection to each broker. Not available in `flyq.sync`.
+
+        Args:
+            ask: The function. It must set its own request timeouts.
+            brokers: Broker IDs, or `None` for all brokers.
+
+        Returns:
+            The result or error by broker ID.
+        """
         return await self._executor.ask_brokers(ask, brokers)
 
     # -- compaction -----------------------------------------------------------------------------------------
@@ -309,9 +590,20 @@ class Admin:
     async def describe_compaction(
         self, topics: Iterable[str] | None = None, *, compacted_only: bool = False, raise_errors: bool = True
     ) -> list[BrokerCompaction]:
-        """Of every copy of the partitions of these topics (None = all): what is dirty, what of it may be compacted and
-        what not and why, what was done since its broker started. Raises `UnknownTopic`, and `BrokerUnreachable` when a
-        broker does not answer; with `raise_errors=False` its copies are left out."""
+        """Describe the compaction state of every replica.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            compacted_only: Omit topics that are not compacted.
+            raise_errors: If false, omit brokers that fail to respond, unless all do.
+
+        Returns:
+            Each replica's dirty and cleanable bytes, and its compaction activity since the broker started.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            BrokerUnreachable: A broker did not respond.
+        """
         return await self._compaction.describe_compaction(
             topics, compacted_only=compacted_only, raise_errors=raise_errors
         )
@@ -319,7 +611,15 @@ class Admin:
     async def compaction_by_broker(
         self, topics: Iterable[str] | None = None, *, compacted_only: bool = False
     ) -> dict[int, list[BrokerCompaction] | FlyqError]:
-        """The same, as each broker tells it of its own copies, or why it does not."""
+        """Like `describe_compaction`, but grouped by broker.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            compacted_only: Omit topics that are not compacted.
+
+        Returns:
+            The replicas' states, or the error, by broker ID.
+        """
         return await self._compaction.compaction_by_broker(topics, compacted_only=compacted_only)
 
     async def run_compaction(
@@ -332,10 +632,23 @@ class Admin:
         wait_seconds: float | None = None,
         validate_only: bool = False,
     ) -> list[CompactionOutcome]:
-        """Compact the copies of these topics' partitions (None = of all compacted topics) now, all that may be,
-        whatever min.cleanable.dirty.ratio says; within each broker's bandwidth, nothing younger than
-        min.compaction.lag. With `wait` it returns when the passes are over, or after `wait_seconds`. Each copy's
-        outcome has its `error`. Raises `UnknownTopic`, and `BrokerUnreachable` when no broker answers."""
+        """Compact now, ignoring `min.cleanable.dirty.ratio`. The minimum lag and bandwidth limit still apply.
+
+        Args:
+            topics: Topic names, or `None` for all compacted topics.
+            partitions: Partition numbers, or `None` for all.
+            brokers: Broker IDs, or `None` for all brokers.
+            wait: Wait for compaction to finish.
+            wait_seconds: The longest wait, or `None` for no limit.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The outcome for each replica; check its `error`.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            BrokerUnreachable: No broker responded.
+        """
         return await self._compaction.run_compaction(
             topics,
             partitions=partitions,
@@ -348,46 +661,91 @@ class Admin:
     # -- indexes --------------------------------------------------------------------------------------------
 
     async def describe_indexes(self, states: Sequence[c.PartitionDescription]) -> list[BrokerIndex]:
-        """The indexes of these partitions, as `describe_partitions` gave them: strategy, density, what is stale and
-        for how long, gaps and why. An `error` of one stands in it; a broker that does not answer leaves its replicas
-        out."""
+        """Describe the indexes of every replica, omitting brokers that fail to respond.
+
+        Args:
+            states: Partitions, as returned by `describe_partitions`.
+
+        Returns:
+            The strategy, density, staleness, gaps and any error of each index.
+        """
         return await self._indexes.describe_indexes(states)
 
     async def verify_indexes(
         self, states: Sequence[c.PartitionDescription], kinds: Collection[str] = ()
     ) -> list[IndexCheck]:
-        """Compare the indexes of these partitions (only `kinds`, if any) with their logs, on every broker that holds
-        one, side by side. This reads all of the logs, once for each index. An index with a fault is built again by
-        itself."""
+        """Verify every replica's indexes, reading its whole log once per index. Brokers rebuild faulty indexes.
+
+        Args:
+            states: Partitions, as returned by `describe_partitions`.
+            kinds: Indexes to include: `"offset,time"` or secondary index fields. Empty means all.
+
+        Returns:
+            The faults, or the error, for each index of each replica.
+        """
         return await self._indexes.verify_indexes(states, kinds)
 
     async def rebuild_indexes(
         self, states: Sequence[c.PartitionDescription], kinds: Sequence[str] = ()
     ) -> list[IndexRebuild]:
-        """Let every broker build the indexes of its replicas of these partitions anew (only `kinds`, if any), in the
-        background; `describe_indexes` shows how many segments are left."""
+        """Start rebuilding every replica's indexes in the background. `describe_indexes` shows the progress.
+
+        Args:
+            states: Partitions, as returned by `describe_partitions`.
+            kinds: Indexes to include: `"offset,time"` or secondary index fields. Empty means all.
+
+        Returns:
+            The work scheduled, or the error, for each replica.
+        """
         return await self._indexes.rebuild_indexes(states, kinds)
 
     # -- security -------------------------------------------------------------------------------------------
 
     async def describe_users(self) -> dict[str, s.UserInfo]:
-        """Users by name: whether they have a password, since when, how many tokens."""
+        """Return each user's password status and token count, by name."""
         return await self._security.describe_users()
 
     async def create_user(self, name: str, password: str | None = None, *, validate_only: bool = False) -> None:
-        """Without a password it logs in by certificate or token. Raises `UserExists`, `InvalidName`."""
+        """Create a user. Only a SCRAM verifier is sent, never the password.
+
+        Args:
+            name: The user name.
+            password: The password, or `None` to allow only certificates and tokens.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UserExists: The user already exists.
+            InvalidName: The name is invalid.
+        """
         await self._security.create_user(name, password, validate_only=validate_only)
 
     async def alter_user(self, name: str, password: str | None, *, validate_only: bool = False) -> None:
-        """Another password, or none. Who logged in with the old one has to do so again. Raises `UnknownUser`."""
+        """Change a user's password. Clients that used the old one must authenticate again.
+
+        Args:
+            name: The user name.
+            password: The new password, or `None` to remove it.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UnknownUser: The user does not exist.
+        """
         await self._security.alter_user(name, password, validate_only=validate_only)
 
     async def delete_user(self, name: str, *, validate_only: bool = False) -> None:
-        """Delete a user with its tokens, rules and quota. Raises `UnknownUser`."""
+        """Delete a user with its tokens, ACLs and quotas.
+
+        Args:
+            name: The user name.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UnknownUser: The user does not exist.
+        """
         await self._security.delete_user(name, validate_only=validate_only)
 
     async def describe_tokens(self) -> dict[str, s.TokenInfo]:
-        """Tokens by id: whose, for what, until when."""
+        """Return each token's user, scopes and expiry time, by token ID."""
         return await self._security.describe_tokens()
 
     async def create_token(
@@ -399,9 +757,21 @@ class Admin:
         note: str = "",
         validate_only: bool = False,
     ) -> str:
-        """A new token of a user; the answer is the only time that it can be seen (with `validate_only` it is good for
-        nothing). `expires_ms`: time since 1970, 0 = never. `scopes`: operations that it is good for, none = all that
-        the user may. Raises `UnknownUser`."""
+        """Create an API token.
+
+        Args:
+            user: The user that the token authenticates.
+            expires_ms: The expiry time in milliseconds since the epoch, or 0 for never.
+            scopes: The operations that the token allows. Empty means all of the user's permissions.
+            note: A description.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The token, which cannot be retrieved again. With `validate_only` it is not usable.
+
+        Raises:
+            UnknownUser: The user does not exist.
+        """
         return await self._security.create_token(
             user, expires_ms=expires_ms, scopes=scopes, note=note, validate_only=validate_only
         )
@@ -415,45 +785,93 @@ class Admin:
         note: str | None = None,
         validate_only: bool = False,
     ) -> None:
-        """Change what is given. Raises `UnknownToken`."""
+        """Change a token. Arguments that are `None` keep their current value.
+
+        Args:
+            token_id: The token ID.
+            expires_ms: The expiry time in milliseconds since the epoch, or 0 for never.
+            scopes: The operations that the token allows.
+            note: A description.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UnknownToken: The token does not exist.
+        """
         await self._security.alter_token(
             token_id, expires_ms=expires_ms, scopes=scopes, note=note, validate_only=validate_only
         )
 
     async def delete_token(self, token_id: str, *, validate_only: bool = False) -> None:
-        """It is not good for anything any more. Raises `UnknownToken`."""
+        """Revoke a token.
+
+        Args:
+            token_id: The token ID.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UnknownToken: The token does not exist.
+        """
         await self._security.delete_token(token_id, validate_only=validate_only)
 
     async def describe_acls(self) -> list[Acl]:
-        """All rules, sorted. Whether they are enforced, `are_acls_enforced` tells."""
+        """Return all ACLs, sorted, whether or not they are enforced."""
         return await self._security.describe_acls()
 
     async def are_acls_enforced(self) -> bool:
-        """False = everybody may do everything."""
+        """Return whether ACLs are enforced. If not, every operation is allowed."""
         page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(), s.DescribeAclsResponse)
         return page.enabled
 
     async def alter_acls(
         self, add: Iterable[Acl] = (), remove: Iterable[Acl] = (), *, validate_only: bool = False
     ) -> tuple[int, int]:
-        """Add rules and take others away, in one step; how many were added, and removed. Raises `InvalidName`."""
+        """Add and remove ACLs atomically.
+
+        Args:
+            add: ACLs to add.
+            remove: ACLs to remove.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The numbers of ACLs added and removed.
+
+        Raises:
+            InvalidName: A principal or pattern is invalid.
+        """
         return await self._security.alter_acls(add, remove, validate_only=validate_only)
 
     async def enforce_acls(self, enforced: bool, *, validate_only: bool = False) -> None:
-        """From now on what no rule allows is denied, or everybody may do everything. Raises `NotAuthorized` for who has
-        not logged in as a user that may do everything."""
+        """Enable or disable ACL enforcement.
+
+        Args:
+            enforced: If true, deny every operation that no ACL allows.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            NotAuthorized: The caller is not authenticated as a user with all permissions.
+        """
         request = s.AlterAclsRequest(enabled=enforced, timeout_ms=TIMEOUT_MS, validate_only=validate_only)
         await self._executor.write(apis.ALTER_ACLS, request, s.AlterAclsResponse, TIMEOUT_MS)
 
     async def check_access(
         self, principal: str, operation: Operation, resource_kind: ResourceKind, name: str
     ) -> s.CheckAccessResponse:
-        """May this principal do that, and which rule says so?"""
+        """Check whether a principal may perform an operation.
+
+        Args:
+            principal: A principal such as `User:alice`.
+            operation: The operation.
+            resource_kind: The resource type.
+            name: The resource name.
+
+        Returns:
+            The decision and the ACL that determined it.
+        """
         request = s.CheckAccessRequest(principal, operation, resource_kind, name)
         return await self._executor.read(apis.CHECK_ACCESS, request, s.CheckAccessResponse)
 
     async def describe_quotas(self) -> dict[str, dict[str, int]]:
-        """Limits by subject."""
+        """Return the quota limits by subject."""
         return await self._security.describe_quotas()
 
     async def alter_quota(
@@ -464,8 +882,21 @@ class Admin:
         *,
         validate_only: bool = False,
     ) -> dict[str, int]:
-        """Set limits of a principal, of `User:*` (each user by itself) or of `address:10.0.0.0/8`, and take others
-        away; all of its limits then. Raises `InvalidRequest`, `InvalidName`."""
+        """Change the quotas of a subject.
+
+        Args:
+            subject: A principal, `User:*` (each user separately) or a network such as `address:10.0.0.0/8`.
+            set: Limits to set, by name.
+            remove: Names of limits to remove.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            All limits of the subject after the change.
+
+        Raises:
+            InvalidRequest: A limit is invalid.
+            InvalidName: The subject is invalid.
+        """
         request = s.AlterQuotaRequest(subject, dict(set or {}), list(remove), TIMEOUT_MS, validate_only)
         found = await self._executor.write(apis.ALTER_QUOTA, request, s.AlterQuotaResponse, TIMEOUT_MS)
         return found.limits

@@ -1,4 +1,4 @@
-"""The cluster itself: brokers, the state of partitions, leaders, cluster-wide configurations, Raft. Part of `Admin`."""
+"""Admin operations on partition leadership, broker health and the Raft quorum."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _LOGS_PER_REQUEST = min(1_000, MAX_PARTITIONS_PER_REQUEST)
 
 
 class ElectionOutcome(msgspec.Struct, frozen=True):
-    """What became of a partition's election; `changed` False = its first replica led before."""
+    """The election result for one partition. `changed` is false if the preferred replica was already the leader."""
 
     leader: int | None
     leader_epoch: int
@@ -106,7 +106,7 @@ class ClusterAdmin:
         """Topic id and number. Raises `UnknownTopic`, `UnknownPartition`."""
         view = await self._cluster.topic(tp.topic)
         if not 0 <= tp.partition < len(view.partitions):
-            raise UnknownPartition(f"{tp.topic} has {len(view.partitions)} partitions, none of number {tp.partition}")
+            raise UnknownPartition(f"{tp.topic} has {len(view.partitions)} partitions; {tp.partition} is out of range")
         return view.topic_id, tp.partition
 
     async def transfer_raft(
@@ -114,10 +114,10 @@ class ClusterAdmin:
     ) -> c.TransferRaftResponse:
         await self._cluster.refresh(())
         if self._cluster.cache.controller is None:
-            raise NotLeader("nobody leads Raft now")
+            raise NotLeader("no Raft leader is elected; retry after the election")
         if target is not None and target not in self._cluster.cache.brokers:
             known = ", ".join(map(str, sorted(self._cluster.cache.brokers)))
-            raise UnknownBroker(f"there is no broker {target}; there are {known}")
+            raise UnknownBroker(f"unknown broker {target}; known brokers: {known}")
         request = c.TransferRaftRequest(target, timeout_ms, validate_only)
         return await self._executor.write(apis.TRANSFER_RAFT, request, c.TransferRaftResponse, timeout_ms)
 
@@ -137,7 +137,7 @@ class ClusterAdmin:
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, silent: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
-        """By topic id and partition. Brokers of `silent` are not asked; who does not answer is left out."""
+        """Return the leaders' logs by topic ID and partition, omitting `silent` and unresponsive brokers."""
         led: dict[int, list[m.PartitionRef]] = {}
         for state in states:
             if state.leader is not None and state.leader not in silent:

@@ -1,5 +1,4 @@
-"""Compaction from the outside: what each copy of a partition has before it, what was done, and asking for it now. Part
-of `Admin`."""
+"""Admin operations that describe, start and wait for log compaction."""
 
 from __future__ import annotations
 
@@ -18,13 +17,12 @@ from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
 _FIRST_POLL, _LONGEST_POLL = 0.05, 1.0
-"""Seconds between two looks at passes that are waited for."""
+"""Seconds between polls while waiting for compaction."""
 _IN_PROGRESS = ("running", "queued")
 
 
 class BrokerCompaction(msgspec.Struct, frozen=True):
-    """Compaction of one copy, and the broker that has it. `bytes_per_second` bounds all passes of that broker, 0 = not
-    at all."""
+    """The compaction state of one replica. `bytes_per_second` is the broker's total limit, or 0 for none."""
 
     broker_id: int
     info: k.CompactionInfo
@@ -32,8 +30,10 @@ class BrokerCompaction(msgspec.Struct, frozen=True):
 
 
 class CompactionOutcome(msgspec.Struct):
-    """What became of the wish to compact one copy. `attempt` 0 = nothing was begun, `reason` says why. `done` is the
-    pass, once it was waited for."""
+    """The result of a compaction request for one replica.
+
+    If `attempt` is 0, nothing was started and `reason` says why. After a wait, `done` describes the completed pass.
+    """
 
     broker_id: int
     topic: str
@@ -150,7 +150,7 @@ class CompactionAdmin:
         while pending:
             if deadline is not None and loop.time() >= deadline:
                 for outcome in pending.values():
-                    outcome.error = RequestTimedOut("the pass is not over yet; it goes on")
+                    outcome.error = RequestTimedOut("compaction has not finished; it continues in the background")
                 return
             await asyncio.sleep(pause)
             pause = min(_LONGEST_POLL, pause * 1.5)
@@ -199,7 +199,7 @@ def _is_over(outcome: CompactionOutcome, info: k.CompactionInfo | FlyqError) -> 
         if info.failure:
             outcome.error = FlyqError(info.failure)
     elif info.state not in _IN_PROGRESS:
-        outcome.error = OutcomeUnknown("the broker has forgotten the pass, it was restarted: ask again")
+        outcome.error = OutcomeUnknown("the broker restarted during compaction; run it again")
     else:
         return False
     return True

@@ -31,7 +31,7 @@ class RequestExecutor:
         self.broker_timeout = min(_BROKER_SECONDS, cluster.settings.request_timeout_ms / 1000)
 
     async def read(self, api: Api, request: m.Message, response: type[R]) -> R:
-        """A question that any broker can answer, asked again while that may help."""
+        """Send a read-only request to any broker, retrying on retriable errors."""
 
         async def attempt() -> R:
             return await self.cluster.ask_any(api, request, response)
@@ -40,8 +40,10 @@ class RequestExecutor:
         return result
 
     async def write(self, api: Api, request: m.Message, response: type[R], timeout_ms: int) -> R:
-        """A change goes to the controller if that can be reached, else to any broker, which passes it on. It is sent
-        once: after a lost answer its outcome is unknown, and repeating it could hide that it had worked."""
+        """Send a change to the controller or, if it is unreachable, to a broker that forwards it.
+
+        There is no retry: after a lost response, a second attempt could hide that the first succeeded.
+        """
         connection = await self._controller()
         seconds = timeout_ms / 1000 + GRACE_SECONDS
         return (await self.cluster.request(connection, api, request, response, timeout=seconds))[0]
@@ -54,14 +56,13 @@ class RequestExecutor:
         try:
             async with asyncio.timeout(_CONTROLLER_SECONDS):
                 return await self.cluster.connection(controller)
-        except (TimeoutError, FlyqError):  # nothing was sent: it is away, starts, stops, or is overloaded
+        except (TimeoutError, FlyqError):  # nothing was sent: another broker can safely be tried
             return await self.cluster.any_connection(frozenset((controller,)))
 
     async def ask_brokers(
         self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
     ) -> dict[int, T | FlyqError]:
-        """Ask these brokers (None = all) side by side; what each answers, or why it does not. `ask` bounds its calls by
-        `broker_timeout` seconds."""
+        """Call `ask` concurrently for `brokers` (default: all), and return each result or error."""
         if brokers is None:
             await self.cluster.refresh(())
             brokers = sorted(self.cluster.cache.brokers)
@@ -72,7 +73,7 @@ class RequestExecutor:
                     connection = await self.cluster.connection(broker)
                 return await ask(connection)
             except TimeoutError:
-                return BrokerUnreachable(f"broker {broker} took no connection within {self.broker_timeout:g} s")
+                return BrokerUnreachable(f"could not connect to broker {broker} within {self.broker_timeout:g} s")
             except FlyqError as error:
                 return error
 

@@ -1,5 +1,4 @@
-"""Consumer groups from the outside: what there is, who works in them, how far they are, and what operators change.
-Part of `Admin`."""
+"""Admin operations on consumer groups and their committed offsets."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ from flyq.protocol import apis
 GroupName: TypeAlias = str | bytes
 EXPORT_FORMAT = 1
 _OFFSETS_PER_RESPONSE = 2_000
-"""Of groups described together, as far as their listing tells: keeps answers small."""
+"""Limits how many groups are described together, to keep responses small."""
 _GROUPS_PER_REQUEST = 500
 _REQUEST_BYTES = 192 * 1024
 """Of the 256 KiB that a request's metadata may have."""
@@ -39,7 +38,7 @@ _ENTRY_BYTES = 64
 
 
 class GroupMemberInfo(msgspec.Struct, frozen=True):
-    """A member. `away`: a static one that left and may come back."""
+    """A group member. `away` is true for a static member that left and may rejoin."""
 
     member: bytes
     instance: bytes | None
@@ -52,7 +51,7 @@ class GroupMemberInfo(msgspec.Struct, frozen=True):
 
 
 class GroupDescription(msgspec.Struct, frozen=True):
-    """A group. `offsets` of topics that exist; `error` instead of everything else when there is none such."""
+    """A consumer group. `offsets` omits deleted topics. If `error` is set, only `group` is valid."""
 
     group: bytes
     state: str = ""
@@ -86,7 +85,7 @@ class GroupAdmin:
             request = o.DescribeGroupsRequest(ids[len(infos) : len(infos) + MAX_GROUPS_PER_REQUEST])
             answer = await self._executor.read(apis.DESCRIBE_GROUPS, request, o.DescribeGroupsResponse)
             if not answer.groups:
-                raise NotAvailable("the broker describes no groups")
+                raise NotAvailable("the broker described none of the requested groups")
             infos += answer.groups
         names = await self._topic_names()
         found = {group: _described(group, info, names) for group, info in zip(ids, infos, strict=True)}
@@ -163,7 +162,7 @@ class GroupAdmin:
         timeout_ms: int = 30_000,
     ) -> None:
         if not 1 <= len(offsets) <= MAX_COMMIT_ENTRIES:
-            raise UsageError(f"a reset is of 1 to {MAX_COMMIT_ENTRIES} partitions, not of {len(offsets)}")
+            raise UsageError(f"a reset must cover 1 to {MAX_COMMIT_ENTRIES} partitions, not {len(offsets)}")
         parts = []
         for tp, wanted in offsets.items():
             view = await self._cluster.topic(tp[0])
@@ -204,7 +203,7 @@ class GroupAdmin:
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         try:
             if data["format"] != EXPORT_FORMAT:
-                raise InvalidRequest(f"the export has format {data['format']!r}; this FlyQ reads {EXPORT_FORMAT}")
+                raise InvalidRequest(f"the export has format {data['format']!r}; expected format {EXPORT_FORMAT}")
             offsets = {
                 TopicPartition(str(e["topic"]), int(e["partition"])): OffsetAndMetadata(
                     int(e["offset"]), str(e.get("metadata", ""))
@@ -213,13 +212,12 @@ class GroupAdmin:
             }
             name: GroupName = data["group"] if group is None else group
         except (KeyError, TypeError, ValueError) as error:
-            raise InvalidRequest(f"these are no exported offsets: {error!r}") from None
+            raise InvalidRequest(f"invalid offset export: {error!r}") from None
         await self.reset_group_offsets(name, offsets, dry_run=dry_run)
         return offsets
 
     async def describe(self, groups: Mapping[bytes, int] | Iterable[bytes]) -> dict[bytes, o.GroupInfo]:
-        """Members, assignments and committed offsets; a description's `error` says what is wrong with it. A mapping
-        tells how many offsets to expect of each group, from its listing."""
+        """Return unconverted descriptions for the CLI. A mapping gives each group's expected number of offsets."""
         expected = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
         found: dict[bytes, o.GroupInfo] = {}
         async for info in self._described(expected):
@@ -227,7 +225,7 @@ class GroupAdmin:
         return found
 
     async def _described(self, expected: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
-        """An answer may leave groups out that would make it too large: they are asked for again."""
+        """A broker omits groups that would make its response too large, so those are requested again."""
         left = list(expected)
         while left:
             some: list[bytes] = []
@@ -239,7 +237,7 @@ class GroupAdmin:
                 apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(some), o.DescribeGroupsResponse
             )
             if not answer.groups:
-                raise NotAvailable("the broker described none of the groups that it was asked about")
+                raise NotAvailable("the broker described none of the requested groups")
             for info in answer.groups:
                 yield info
             left = left[len(answer.groups) :]
@@ -253,8 +251,7 @@ class GroupAdmin:
     async def reset_offsets(
         self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False
     ) -> None:
-        """Set committed offsets of a group without members; makes the group. All or nothing as long as they fit a
-        request, which some thousand do. Raises `GroupHasMembers`, `OffsetConflict` ..."""
+        """Apply conditional resets for the CLI. They are atomic only if they fit in one request."""
         for part in request_parts(resets):
             request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
             answer = await self._executor.write(apis.RESET_OFFSETS, request, o.GroupResult, timeout_ms)
@@ -264,7 +261,7 @@ class GroupAdmin:
 
 def _ids(groups: Iterable[GroupName]) -> list[bytes]:
     if isinstance(groups, str | bytes):
-        raise UsageError("groups are given as a list of ids")
+        raise UsageError("groups must be a list of group IDs")
     return list(dict.fromkeys(id_bytes("group", group) for group in groups))
 
 
@@ -291,7 +288,7 @@ def _described(group: bytes, info: o.GroupInfo, names: Mapping[int, str]) -> Gro
 
 
 def request_parts(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:
-    """In pieces that a request may have."""
+    """Split resets to fit the request size limits."""
     parts: list[list[o.ResetPartition]] = []
     size = 0
     for reset in resets:

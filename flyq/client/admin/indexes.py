@@ -1,4 +1,4 @@
-"""Indexes of every replica: state, checks against the log, rebuilding. Part of `Admin`."""
+"""Admin operations that describe, verify and rebuild indexes."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
 VERIFY_BYTES = 64 * MIB
-"""Of log are read for one answer."""
+"""Log bytes verified per request."""
 VERIFY_SECONDS = 60.0
-"""One answer may take that long: a slow disk reads its part."""
+"""The request timeout, which allows for a slow disk."""
 
 
 class BrokerIndex(msgspec.Struct, frozen=True):
@@ -31,7 +31,7 @@ class BrokerIndex(msgspec.Struct, frozen=True):
 
 
 class IndexCheck(msgspec.Struct, frozen=True):
-    """What was found wrong with an index of a replica; `error`: why it could not be checked to the end."""
+    """The faults found in one index of a replica. `error` is set if verification did not finish."""
 
     broker_id: int
     topic: str
@@ -42,7 +42,7 @@ class IndexCheck(msgspec.Struct, frozen=True):
 
 
 class IndexRebuild(msgspec.Struct, frozen=True):
-    """So many segments of a replica are being indexed anew, and so many of its secondary indexes, or why not."""
+    """The numbers of segments and secondary indexes being rebuilt on a replica, or the error."""
 
     broker_id: int
     topic: str

@@ -1,6 +1,6 @@
-"""Users, tokens, rules and quotas. Part of `Admin`.
+"""Admin operations on users, tokens, ACLs and quotas.
 
-Passwords and tokens never leave the client: the cluster gets what is needed to check them.
+New passwords and tokens stay in the client; the cluster receives only their verifiers.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class SecurityAdmin:
     async def _owner(self, token_id: str) -> str:
         token = (await self.describe_tokens()).get(token_id)
         if token is None:
-            raise UnknownToken(f"there is no token {token_id[:100]!r}")
+            raise UnknownToken(f"unknown token {token_id[:100]!r}")
         return token.user
 
     async def _change_token(self, change: s.TokenChange, validate_only: bool) -> None:

@@ -1,4 +1,4 @@
-"""Topics, configurations, offsets and logs: everything about a cluster that is not reading or writing records."""
+"""Admin operations on topics and their logs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OFFSETS = {"earliest": m.AT_EARLIEST, "latest": m.AT_LATEST, "log_end": m.AT_LOG
 
 
 class TopicOutcome(msgspec.Struct, frozen=True):
-    """What became of a topic in a call about several; `error` None = it was done."""
+    """The result for one topic. `error` is `None` on success."""
 
     name: str
     topic_id: int
@@ -92,7 +92,7 @@ class TopicAdmin:
         for tp, where in at.items():
             number = OFFSETS.get(where) if isinstance(where, str) else where
             if number is None:
-                raise UsageError(f"there is no offset {where!r}{did_you_mean(str(where), OFFSETS)}")
+                raise UsageError(f"unknown offset position {where!r}{did_you_mean(str(where), OFFSETS)}")
             wanted[tp] = number
         found = await list_offsets(self._cluster, wanted)
         first_error(found)
@@ -132,7 +132,7 @@ class TopicAdmin:
                     apis.DESCRIBE_LOGS,
                     request,
                     m.DescribeLogsResponse,
-                    timeout=None if details else self._executor.broker_timeout,  # the disk takes its time
+                    timeout=None if details else self._executor.broker_timeout,  # details are read from disk
                 )
                 found += response.partitions
                 page = response.next_page
@@ -148,19 +148,17 @@ class TopicAdmin:
         return logs
 
     async def _refresh_metadata(self, names: list[str]) -> None:
-        """What this client uses of the changed topics is brought up to date; producers and consumers go on meanwhile
-        with what they know."""
+        """Refresh cached metadata of changed topics, without invalidating it for producers and consumers."""
         used = [name for name in names if name in self._cluster.cache.topics or name in self._cluster.cache.errors]
         if used:
             try:
                 await self._cluster.refresh(used)
             except FlyqError:
-                return  # the change is done; who meets older metadata asks again
+                return  # the change succeeded; stale metadata is refreshed on use
 
     async def _change(
         self, api: Api, request: m.Message, names: list[str], timeout_ms: int, raise_errors: bool
     ) -> dict[str, TopicOutcome]:
-        """A change of topics, sent once; see `_once`."""
         response = await self._executor.write(api, request, m.TopicsResponse, timeout_ms)
         outcomes: dict[str, TopicOutcome] = {}
         for name, result in zip(names, response.topics, strict=True):
@@ -186,20 +184,20 @@ class TopicAdmin:
 
 def _names(topics: Iterable[str]) -> list[str]:
     if isinstance(topics, str):
-        raise UsageError(f"a list of topic names is wanted: [{topics!r}]")
+        raise UsageError(f"topics must be a list of names, such as [{topics!r}]")
     return list(dict.fromkeys(topics))
 
 
 def _known_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
     for key in spec:
         if key not in known:
-            raise UsageError(f"topic {name!r}: there is no {key!r}{did_you_mean(str(key), known)}")
+            raise UsageError(f"topic {name!r}: unknown option {key!r}{did_you_mean(str(key), known)}")
 
 
 def _number(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
     value = spec.get(key, default)
     if type(value) is not int:
-        raise UsageError(f"topic {name!r}: {key} is a number, not {value!r}")
+        raise UsageError(f"topic {name!r}: {key} must be an integer, not {value!r}")
     return value
 
 
@@ -224,5 +222,5 @@ def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
 
 
 def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
-    """Values as users write them in Python, as the protocol has them."""
+    """Convert configuration values to their wire format."""
     return {key: str(value).lower() if isinstance(value, bool) else str(value) for key, value in configs.items()}
