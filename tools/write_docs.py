@@ -24,6 +24,7 @@ from flyq.cli.exporter import metrics as exporter  # noqa: E402
 from flyq.cli.root import root  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
+from tools import api_reference  # noqa: E402
 
 WIDTH = 100
 
@@ -126,7 +127,10 @@ def runbook() -> str:
     return json.dumps(found, indent=1) + "\n"
 
 
-FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook}
+FILES: dict[str, Callable[[], str]] = {
+    "flyq/gateway/ui/runbook.json": runbook,
+    "docs/reference/python-api.md": api_reference.content,
+}
 """Written whole."""
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {

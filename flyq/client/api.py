@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any
+from typing import Any, Literal, TypeAlias
 
 from flyq.client.admin.admin import Admin
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
@@ -36,6 +36,8 @@ from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
 from flyq.security.tls.port_tls import client_tls
+
+Acks: TypeAlias = Literal[0, 1, -1, "0", "1", "-1", "all"]
 
 
 class Client:
@@ -121,7 +123,7 @@ class Client:
     def producer(
         self,
         *,
-        acks: int | str = "all",
+        acks: Acks = "all",
         enable_idempotence: bool | None = None,
         linger_ms: float = 0,
         batch_size: int = MIB,

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any
 
 from flyq.client import api
+from flyq.client.api import Acks
 from flyq.client.events import Notifier, OnState
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
@@ -126,7 +127,7 @@ class Client:
     def producer(
         self,
         *,
-        acks: int | str = "all",
+        acks: Acks = "all",
         enable_idempotence: bool | None = None,
         linger_ms: float = 0,
         batch_size: int = MIB,

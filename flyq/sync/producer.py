@@ -100,7 +100,7 @@ class Producer:
             timestamp: Milliseconds since the epoch, or `None` for the current time.
 
         Returns:
-            The delivery, which reports all later errors, including `RecordTooLarge` and `UnknownPartition`.
+            The delivery, which reports all later errors, including `RecordTooLarge` and an unknown partition.
 
         Raises:
             BufferFull: The record does not fit in the buffer.
@@ -139,7 +139,7 @@ class Producer:
             timestamp: Milliseconds since the epoch, or `None` for the current time.
 
         Returns:
-            The delivery, which reports all later errors, including `RecordTooLarge` and `UnknownPartition`.
+            The delivery, which reports all later errors, including `RecordTooLarge` and an unknown partition.
 
         Raises:
             InvalidRecord: A field has an invalid type or value.

@@ -131,5 +131,5 @@ async def test_a_transfer_is_asked_of_the_leader(pair: tuple[FakeBroker, FakeBro
     first.always[apis.TRANSFER_RAFT.name] = lambda *_: (c.TransferRaftResponse(1, 2), ())
     assert (await client.admin.transfer_raft(2)).leader == 2
     assert second.seen(apis.TRANSFER_RAFT) == []
-    with pytest.raises(e.UnknownBroker, match="there is no broker 9; there are 1, 2"):
+    with pytest.raises(e.UnknownBroker, match="unknown broker 9; known brokers: 1, 2"):
         await client.admin.transfer_raft(9)

@@ -383,3 +383,8 @@ assert os.wait()[1] == 0
     )
     assert (*running.communicate(timeout=60), running.returncode) == ("", "", 0)
     assert end_of(client, topic) == 100
+
+
+def test_wrong_arguments_raise_in_the_calling_thread(client: sync.Client) -> None:
+    with sync.timeout(HANG_SECONDS), pytest.raises(TypeError, match="unexpected keyword argument 'timeout'"):
+        client.admin.list_topics(timeout=1)
