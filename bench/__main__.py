@@ -51,25 +51,30 @@ def arguments() -> argparse.ArgumentParser:
     """The command line."""
     parser = argparse.ArgumentParser(
         prog="python -m bench",
-        description="Measure FlyQ on this machine beside its limits and other systems. No run fails for being slow.",
+        description="Benchmark FlyQ against machine baselines and other systems. Slow results do not fail the run.",
         epilog=f"workloads: {' '.join(WORKLOADS)}; with --nodes: {' '.join(CLUSTER_WORKLOADS)}",
     )
     add = parser.add_argument
-    add("workloads", nargs="*", metavar="WORKLOAD", help="what to measure, or a beginning of names  [all]")
+    add("workloads", nargs="*", metavar="WORKLOAD", help="workload names or prefixes  [all]")
     add("--runs", type=_positive(int), help="repetitions of every case  [3]")
-    add("--seconds", type=_positive(float), help="length of a throughput run  [1]")
-    add("--records", type=_positive(int), default=0, help="records of a run, in place of a time  [workload's own]")
-    add("--partitions", type=_positive(int), default=6, help="partitions of the topics of throughput runs  [6]")
+    add("--seconds", type=_positive(float), help="duration of a throughput run  [1]")
+    add(
+        "--records",
+        type=_positive(int),
+        default=0,
+        help="records per run, instead of a duration  [depends on workload]",
+    )
+    add("--partitions", type=_positive(int), default=6, help="partitions per topic in throughput runs  [6]")
     add("--nodes", choices=("1", "3", "both"), default="1", help="brokers: 1 is `flyq dev`, 3 a cluster  [1]")
-    add("--peer-tls", choices=("off", "on", "both"), default="both", help="between brokers of a cluster  [both]")
-    add("--others", action="store_true", help=f"also {', '.join(OTHERS)}; what is missing is fetched into a cache")
-    add("--system", action="append", choices=SYSTEMS, help="only these; may be repeated  [flyq and limit]")
-    add("--large", action="store_true", help="recovery also with 10 GiB of sealed segments (needs 25 GiB of disk)")
-    add("--folder", type=Path, help="put the data here: the disk to measure  [temporary folder]")
+    add("--peer-tls", choices=("off", "on", "both"), default="both", help="use TLS between brokers  [both]")
+    add("--others", action="store_true", help=f"also measure {', '.join(OTHERS)}; downloaded if needed")
+    add("--system", action="append", choices=SYSTEMS, help="system to measure; repeatable  [flyq and limit]")
+    add("--large", action="store_true", help="also measure recovery with 10 GiB of sealed segments (needs 25 GiB)")
+    add("--folder", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--output", type=Path, default=LATEST, help="results file  [bench/results/latest.json]")
-    add("--quick", action="store_true", help="one short run of everything: does it work? its figures mean nothing")
-    add("--quiet", action="store_true", help="no progress on standard error")
-    add("--markdown", action="store_true", help="measure nothing: put the results into docs/, with plots")
+    add("--quick", action="store_true", help="run a short smoke test; the figures are not meaningful")
+    add("--quiet", action="store_true", help="do not print progress")
+    add("--markdown", action="store_true", help="only regenerate docs/benchmarks from saved results")
     return parser
 
 

@@ -80,14 +80,14 @@ def _peak() -> int:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Speed and memory of compaction")
-    parser.add_argument("--size", type=int, default=100, help="bytes of a value")
-    parser.add_argument("--mib", type=int, default=64, help="size of the log")
-    parser.add_argument("--keys", type=int, default=50_000, help="different keys")
+    parser = argparse.ArgumentParser(description="Measure compaction speed and memory use.")
+    parser.add_argument("--size", type=int, default=100, help="value size in bytes")
+    parser.add_argument("--mib", type=int, default=64, help="log size in MiB")
+    parser.add_argument("--keys", type=int, default=50_000, help="number of distinct keys")
     parser.add_argument("--codec", choices=CODEC_NAMES, default="none")
-    parser.add_argument("--folder", help="where to put the temporary folder")
-    parser.add_argument("--budget-mib", type=int, default=128, help="memory for keys")
-    parser.add_argument("--keys-only", type=int, metavar="N", help="measure the table of keys")
+    parser.add_argument("--folder", help="parent of the temporary data directory")
+    parser.add_argument("--budget-mib", type=int, default=128, help="key map memory budget in MiB")
+    parser.add_argument("--keys-only", type=int, metavar="N", help="measure only the key map")
     options = parser.parse_args()
     if options.keys_only:
         keys_only(options.keys_only)

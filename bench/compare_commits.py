@@ -1,6 +1,6 @@
 """`python -m bench.compare_commits BASE`: is the working tree faster or slower than a commit?
 
-The same benchmarks run on both, in turns; see "Two versions" in docs/benchmarks/summary.md.
+The same benchmarks run on both, in turns; see "Two versions" in docs/benchmarks/method.md.
 """
 
 from __future__ import annotations
@@ -31,15 +31,21 @@ def arguments() -> argparse.ArgumentParser:
     """The command line."""
     parser = argparse.ArgumentParser(
         prog="python -m bench.compare_commits",
-        description="Measure two versions of FlyQ in turns, and say where they differ by more than the noise.",
-        epilog="Without -k and --workloads: all micro-benchmarks. With --workloads alone: no micro-benchmark.",
+        description="Benchmark two versions of FlyQ alternately and report significant differences.",
+        epilog="Runs all microbenchmarks by default, and none if --workloads is given without -k.",
     )
     add = parser.add_argument
-    add("base", metavar="BASE", help="the commit to compare with")
-    add("--head", metavar="COMMIT", help="the commit that is compared  [the working tree]")
-    add("--runs", type=_positive, default=10, help=f"turns; fewer than {FEWEST} show no difference  [10]")
-    add("-k", dest="words", metavar="WORDS", help="only these micro-benchmarks, as pytest chooses by -k")
-    add("--workloads", nargs="+", default=[], metavar="WORKLOAD", help="of `python -m bench`, or beginnings of names")
+    add("base", metavar="BASE", help="baseline commit")
+    add("--head", metavar="COMMIT", help="commit to evaluate  [the working tree]")
+    add("--runs", type=_positive, default=10, help=f"number of runs; significance needs {FEWEST}  [10]")
+    add("-k", dest="words", metavar="WORDS", help="select microbenchmarks with a pytest -k expression")
+    add(
+        "--workloads",
+        nargs="+",
+        default=[],
+        metavar="WORKLOAD",
+        help="workload names or prefixes from `python -m bench`",
+    )
     return parser
 
 

@@ -1,10 +1,9 @@
-"""How long nothing is acknowledged when the leader of a partition goes away: `make failover`.
+"""Measure write unavailability during leader failover: `make failover`.
 
-Three brokers, one topic of 100 partitions; a producer with default settings sends 200 requests of one record a second
-to one of them. Again and again its leader is killed (-9), paused, cut off the network (in namespaces, when that is
-allowed), or restarted in order; the gap of a run is the longest time between two acknowledgements from just before the
-fault until every replica is in sync again. In the end all that was acknowledged is read back and judged, and the logs
-are compared.
+Three brokers host 100 partitions. A default producer sends 200 single-record requests per second to one partition,
+whose leader is repeatedly killed, paused, isolated (if network namespaces are allowed) or restarted cleanly. A run
+reports the longest gap between acknowledgements until all replicas are in sync again. Finally, all acknowledged
+records are verified and the replicas' logs are compared.
 """
 
 from __future__ import annotations
@@ -192,9 +191,9 @@ def arguments() -> argparse.ArgumentParser:
     """The command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.failover", description=__doc__)
     parser.add_argument("--runs", type=int, default=200, help="faults of each kind  [200]")
-    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS, help="which faults  [all]")
-    parser.add_argument("--partitions", type=int, default=PARTITIONS, help="of the topic  [100]")
-    parser.add_argument("--folder", type=Path, help="put the data here  [temporary folder]")
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS, help="faults to inject  [all]")
+    parser.add_argument("--partitions", type=int, default=PARTITIONS, help="number of partitions  [100]")
+    parser.add_argument("--folder", type=Path, help="data directory, on the disk to measure  [temporary]")
     parser.add_argument("--output", type=Path, default=LATEST, help="results  [bench/results/failover.json]")
     return parser
 

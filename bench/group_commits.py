@@ -1,8 +1,7 @@
-"""Commits of many consumers on a cluster: `python -m bench.group_commits`.
+"""Measure offset commit throughput and latency: `python -m bench.group_commits`.
 
-Three brokers and 200 consumers, each with a connection, a partition and commits in requests of its own. First every
-consumer commits again as soon as it is answered: how many commits a second that gives. Then they commit at a fixed rate
-all together: how long a commit takes. The load shares the machine with the brokers. Figures are reported, never judged.
+200 consumers, each with its own connection and partition, commit to three brokers on the same machine. A closed loop
+measures throughput, then a fixed total rate measures latency. Slow results do not fail the run.
 """
 
 from __future__ import annotations
@@ -193,12 +192,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run; the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.group_commits", description=__doc__)
     parser.add_argument("--consumers", type=int, default=200)
-    parser.add_argument("--groups", type=int, default=20, help="the consumers are members of so many groups")
-    parser.add_argument("--rate", type=float, default=5_000.0, help="commits a second of the paced runs")
+    parser.add_argument("--groups", type=int, default=20, help="number of consumer groups")
+    parser.add_argument("--rate", type=float, default=5_000.0, help="commits per second in paced runs")
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--peer-tls", action="store_true")
-    parser.add_argument("--folder", type=Path, default=None, help="where the brokers put their files")
+    parser.add_argument("--folder", type=Path, default=None, help="directory for broker data")
     parser.add_argument("--keep", action="store_true", help=f"write {LATEST.name}")
     args = parser.parse_args(arguments)
     folder = Path(tempfile.mkdtemp(prefix="flyq-bench-", dir=args.folder))

@@ -130,11 +130,11 @@ async def measure(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Look-ups in a large log")
-    parser.add_argument("--gib", type=float, default=0.25, help="size of the log")
-    parser.add_argument("--value", type=int, default=1_000, help="bytes of a value")
-    parser.add_argument("--samples", type=int, default=1_000, help="keys that are looked up")
-    parser.add_argument("--folder", help="where to put the temporary folder")
+    parser = argparse.ArgumentParser(description="Measure secondary index lookups in a large log.")
+    parser.add_argument("--gib", type=float, default=0.25, help="log size in GiB")
+    parser.add_argument("--value", type=int, default=1_000, help="value size in bytes")
+    parser.add_argument("--samples", type=int, default=1_000, help="number of keys to look up")
+    parser.add_argument("--folder", help="parent of the temporary data directory")
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.run(measure(parser.parse_args()))
 

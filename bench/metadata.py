@@ -124,7 +124,7 @@ def machine_rows(wanted: list[Command]) -> list[tuple[str, str]]:
 
 def main() -> None:
     """Print the table."""
-    parser = argparse.ArgumentParser(description="The cost of many partitions in the metadata")
+    parser = argparse.ArgumentParser(description="Measure the metadata cost of many partitions.")
     parser.add_argument("--partitions", type=int, default=10_000)
     parser.add_argument("--topics", type=int, default=100)
     options = parser.parse_args()

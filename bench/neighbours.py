@@ -1,8 +1,7 @@
-"""What those who work feel of clients that are a burden: `python -m bench.neighbours`.
+"""Measure how abusive clients affect a normal client: `python -m bench.neighbours`.
 
-One client sends 200 records a second, one after the other, to a broker with TLS and passwords as `flyq admin cluster
-init` makes it. Beside it each burden of `bench.hostile` in turn: for every one the same time without and with it, its
-99th percentiles, what the broker's memory has grown by, and how long it took after the end until all was as before.
+One client sends 200 records per second, one at a time, to a broker with TLS and authentication. For each load in
+`bench.hostile`, report p99 latency with and without it, broker memory growth and recovery time.
 """
 
 from __future__ import annotations
@@ -146,7 +145,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("burdens", nargs="*", metavar="BURDEN", help=f"{', '.join(ATTACKS)}  [all]")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=5.0, help="without and with a burden, each")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each phase, with and without the load")
     options = parser.parse_args()
     unknown = set(options.burdens) - set(ATTACKS)
     if unknown:

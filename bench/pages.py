@@ -39,11 +39,11 @@ def write_pages(document: Document, docs: Path) -> list[Path]:
     own = [cells(row) for row in document.rows if row.system in OWN]
     parts = (
         _about(document),
-        "## Beside other systems",
+        "## Comparison with other systems",
         markdown_table(compare.HEAD, compare.comparison(document.rows), compare.NUMBERS),
-        "## FlyQ and the limits",
+        "## FlyQ and machine baselines",
         markdown_table(HEAD, own, NUMBERS),
-        "## Left out",
+        "## Skipped cases",
         _left_out(document.machine.get("left_out", ())) or "Nothing.",
     )
     replace_results(results, "\n\n".join(parts), ROWS)
@@ -62,7 +62,7 @@ def _panels(rows: Sequence[Row], workload: str, metric: str) -> list[list[Row]]:
 def _about(document: Document) -> str:
     machine = document.machine
     return (
-        f"Measured {machine['when']} on {machine['cores']} cores of {machine['cpu']}, {machine['memory_mib']:,} MiB, "
+        f"Measured on {machine['cores']} cores of {machine['cpu']}, {machine['memory_mib']:,} MiB, "
         f"{machine['system']}, {machine['filesystem']}, one fdatasync {machine['fdatasync_ms']} ms; load before the "
         f"run {machine['load_before']}.\n"
         f"Versions: {', '.join(f'{name} {version}' for name, version in document.versions.items())}.\n"

@@ -1,8 +1,7 @@
-"""The peer network between two processes of this machine: `python -m bench.peers`.
+"""Measure the inter-broker transport between two local processes: `python -m bench.peers`.
 
-One process sends replication frames as fast as the network takes them, the other one receives, for frames of 1 MiB and
-of 16 KiB, with TLS and in plain text, on asyncio and uvloop; then calls one at a time and 64 at once. Figures: MB/s,
-CPU seconds per GB of both processes together, calls per second with their median. They are reported, never judged.
+Send replication frames of 1 MiB and 16 KiB, with and without TLS, on asyncio and uvloop, then RPCs with 1 and 64 in
+flight. Report MB/s, combined CPU seconds per GB, calls per second and median latency.
 """
 
 from __future__ import annotations
@@ -173,7 +172,7 @@ def main() -> None:
     """See the module."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--receive", nargs="+", help=argparse.SUPPRESS)
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each row")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each case")
     parser.add_argument("--loop", choices=["asyncio", "uvloop"], action="append")
     parser.add_argument("--tls", choices=["on", "off"], action="append")
     options = parser.parse_args()

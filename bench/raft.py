@@ -1,9 +1,8 @@
-"""Consensus of three processes on this machine: `python -m bench.raft`.
+"""Measure Raft across three local processes: `python -m bench.raft`.
 
-Throughput and latency with 1, 16, 64 and 256 commands of 100 B under way in the leader, FlyQ (fdatasync before
-every acknowledgement, mutual TLS) beside stock PySyncObj (no fsync, no TLS) in both its modes, interleaved; then the
-time from the loss of the leader, by kill -9 and by SIGSTOP in turn, to the next committed command. Figures are
-reported, never judged.
+Compare throughput and latency of FlyQ (fdatasync before each acknowledgement, mutual TLS) and stock PySyncObj (no
+fsync or TLS, both modes) with 1, 16, 64 and 256 commands of 100 B in flight. Then measure the time from killing or
+pausing the leader to the next committed command.
 """
 
 from __future__ import annotations
@@ -220,11 +219,11 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.raft", description=__doc__)
-    parser.add_argument("--runs", type=int, default=5, help="of each throughput case; 0 = none")
-    parser.add_argument("--seconds", type=float, default=2.0, help="length of a throughput run")
-    parser.add_argument("--failovers", type=int, default=200, help="of each kind; 0 = none")
-    parser.add_argument("--folder", help="where the data goes: the disk to measure  [temporary folder]")
-    parser.add_argument("--output", type=Path, help="a file for the figures")
+    parser.add_argument("--runs", type=int, default=5, help="runs per throughput case; 0 = skip")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of a throughput run")
+    parser.add_argument("--failovers", type=int, default=200, help="failovers of each kind; 0 = skip")
+    parser.add_argument("--folder", help="data directory, on the disk to measure  [temporary]")
+    parser.add_argument("--output", type=Path, help="results file")
     options = parser.parse_args()
     result = asyncio.run(measure(options))
     text = json.dumps(result, indent=1)

@@ -118,9 +118,9 @@ async def measure(options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Produce throughput with secondary indexes")
-    parser.add_argument("--seconds", type=float, default=5.0, help="length of a run")
-    parser.add_argument("--runs", type=int, default=5, help="of each case")
-    parser.add_argument("--folder", help="where to put the temporary folder")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run")
+    parser.add_argument("--runs", type=int, default=5, help="runs per case")
+    parser.add_argument("--folder", help="parent of the temporary data directory")
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.run(measure(parser.parse_args()))
 

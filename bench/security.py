@@ -1,8 +1,7 @@
-"""What security costs: `python -m bench.security`.
+"""Measure the cost of TLS and access control: `python -m bench.security`.
 
-Producing and consuming records of 1 KiB in plain text without users, over TLS as the administrator, and over TLS as a
-user whom 500 rules concern; in turns. Then log-ins a second (TLS, password and all), and how long a deleted user's
-connection lives.
+Produce and consume 1 KiB records in plaintext, over TLS as the administrator, and over TLS as a user with 500 ACLs.
+Then measure logins per second and the time to disconnect a deleted user.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""An hour at half of full load: does anything grow, and is every record there once? `make soak`.
+"""Run a cluster at half load, verify every record and check for resource growth: `make soak`.
 
-Three brokers with default settings and peer TLS. A producer with acks=all writes 1 KiB records as fast as it can for
-some seconds, then half as fast; one consumer and a group of three each read everything. What brokers use, how far
-replicas and readers are behind, and how long single records take is looked at every few seconds.
-docs/benchmarks/soak.md says how that is judged.
+Three brokers use default settings and peer TLS. A producer with acks=all measures its maximum rate of 1 KiB records,
+then writes at half that rate. A standalone consumer and a group of three each read every record. See
+docs/benchmarks/soak.md for the pass criteria.
 """
 
 from __future__ import annotations
@@ -33,14 +32,17 @@ def arguments() -> argparse.ArgumentParser:
         prog="python -m bench.soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--minutes", type=float, default=60.0, help="at half of full load  [60]")
-    add("--full-seconds", type=float, default=10.0, help="at full load before, to know what that is  [10]")
+    add("--minutes", type=float, default=60.0, help="duration at half load  [60]")
+    add("--full-seconds", type=float, default=10.0, help="duration of the initial full-load measurement  [10]")
     add("--interval", type=float, default=5.0, help="seconds between two samples  [5]")
-    add("--folder", type=Path, default=Path(tempfile.gettempdir()), help="put the data here, some 10 GB  [temporary]")
-    add("--output", type=Path, default=LATEST, help="results  [bench/results/soak.json]")
     add(
-        "--markdown", action="store_true", help="run nothing; put the results into docs/benchmarks/soak.md, with curves"
+        "--folder",
+        type=Path,
+        default=Path(tempfile.gettempdir()),
+        help="data directory; needs about 10 GB  [temporary]",
     )
+    add("--output", type=Path, default=LATEST, help="results  [bench/results/soak.json]")
+    add("--markdown", action="store_true", help="only regenerate docs/benchmarks/soak.md from saved results")
     return parser
 
 

@@ -1,8 +1,7 @@
-"""The load of a soak, a process of its own: `python -m bench.soak.load ADDRESS`.
+"""Generate the soak test's load in a separate process: `python -m bench.soak.load ADDRESS`.
 
-It writes as fast as it can for some seconds (`full` on its standard output says what that gave), then half as fast
-until SIGTERM. Meanwhile a consumer without a group and the members of a group each read everything. Every few seconds a
-line `now` tells how it goes; the line `end` has the account of all records.
+Produce at full speed, print the rate in a `full` line, then continue at half that rate until SIGTERM. A standalone
+consumer and a group each read every record. `now` lines report progress, and the `end` line gives the record totals.
 """
 
 from __future__ import annotations
@@ -218,7 +217,7 @@ async def work(address: str, full_seconds: float, interval: float) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run; the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.soak.load", description=__doc__)
-    parser.add_argument("address", help="brokers, as clients take them; the topic is there")
+    parser.add_argument("address", help="bootstrap addresses; the topic must exist")
     parser.add_argument("--full-seconds", type=float, default=10.0, help="how long to write at full speed  [10]")
     parser.add_argument("--interval", type=float, default=5.0, help="seconds between two reports  [5]")
     given = parser.parse_args(arguments)

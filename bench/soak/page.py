@@ -11,7 +11,7 @@ from bench.table import markdown_table, number, replace_results
 
 DOCS = Path(__file__).parents[2] / "docs" / "benchmarks"
 BEGIN = "<!-- results of the soak: written by python -m bench.soak --markdown -->"
-HEAD = ("", "unit", "second sixth", "last sixth", "highest", "may be")
+HEAD = ("", "unit", "second sixth", "last sixth", "highest", "limit")
 _LEFT_OUT = ("threads", "cpu")
 """In the file, and not in the table."""
 _PANELS = {
@@ -19,12 +19,12 @@ _PANELS = {
     "Memory resident, MiB": "resident",
     "Open files and sockets": "descriptors",
     "Threads": "threads",
-    "Until acknowledged, ms": "acknowledged",
-    "Until a consumer has it, ms": "received",
-    "Behind, seconds": "replica lag|reader lag|commit lag",
-    "On the disk, MiB, all brokers": "disk",
-    "Written, records a second": "written",
-    "Processor, cores": "cpu",
+    "Produce latency, ms": "acknowledged",
+    "End-to-end latency, ms": "received",
+    "Lag, seconds": "replica lag|reader lag|commit lag",
+    "Disk usage, MiB, all brokers": "disk",
+    "Throughput, records/s": "written",
+    "CPU, cores": "cpu",
 }
 
 
@@ -58,8 +58,8 @@ def section(results: Results) -> str:
     parts = [
         f"`{results.line()}`",
         verdict(results),
-        "![Memory, open files, latency, lag, disk, throughput and processor over the run](images/soak.svg)",
-        "Grey: the two sixths of the time that are compared. Dashed: what retention allows.",
+        "![Memory, open files, latency, lag, disk, throughput and CPU over the run](images/soak.svg)",
+        "Grey bands mark the compared periods. The dashed line is the disk usage limit.",
         markdown_table(HEAD, table, {2, 3, 4, 5}),
         conditions(results),
     ]
@@ -69,14 +69,14 @@ def section(results: Results) -> str:
 def verdict(results: Results) -> str:
     """What was asked of the cluster, and what came of it."""
     account, faults = results.account, results.faults()
-    passed = f"**Not passed**: {'; '.join(faults)}." if faults else "**Passed**: what is judged stayed in its bounds."
+    passed = f"**Not passed**: {'; '.join(faults)}." if faults else "**Passed**: all checks are within their limits."
     return (
-        f"Full load was {results.full.rate:,.0f} records of 1 KiB a second, for which the client's process took "
-        f"{results.full.cpu:.2f} of a core; half of it is {results.rate:,.0f}. Of "
-        f"{account.acknowledged:,} acknowledged records {account.lost:,} were lost, {account.doubled:,} came twice or "
-        f"out of order. Errors: {account.errors}. Retries and reconnects of clients: {results.retries}. Partitions "
-        f"that got another leader: {results.leader_changes}. Waiting for readers: {results.held_seconds:.0f} s. "
-        f"Replicas that fell out of sync: {results.isr_shrinks}. "
+        f"Full load was {results.full.rate:,.0f} records of 1 KiB per second, with the client using "
+        f"{results.full.cpu:.2f} of a core; half load is {results.rate:,.0f}. Of "
+        f"{account.acknowledged:,} acknowledged records, {account.lost:,} were lost and {account.doubled:,} duplicated "
+        f"or reordered. Errors: {account.errors}. Client retries and reconnects: {results.retries}. Leader "
+        f"changes: {results.leader_changes}. Time paused for consumers: {results.held_seconds:.0f} s. "
+        f"ISR shrinks: {results.isr_shrinks}. "
         f"{passed}"
     )
 
@@ -85,7 +85,7 @@ def conditions(results: Results) -> str:
     """Of which machine and program this is."""
     machine, versions = results.machine, results.versions
     return (
-        f"Measured {machine['when']} on {machine['cores']} cores of {machine['cpu']}, {machine['memory_mib']:,} MiB, "
+        f"Measured on {machine['cores']} cores of {machine['cpu']}, {machine['memory_mib']:,} MiB, "
         f"{machine['system']}, {machine['filesystem']}, one fdatasync {machine['fdatasync_ms']} ms; load before "
         f"the run {machine['load_before']}. FlyQ {versions['flyq']}, commit {versions['commit']}, Python "
         f"{versions['python']}. Command: `{results.command}`."

@@ -117,7 +117,7 @@ class RedisStreams(System):
     clients = (RedisClient(),)
     settings: Mapping[str, str] = {"memory": "default", "fsync": "appendonly yes, appendfsync always"}
     apart = True
-    no_cluster = "no majority acknowledges: it answers before replicas have a record, and WAIT only counts them"
+    no_cluster = "no majority acknowledges writes: replication is asynchronous, and WAIT only counts replicas"
 
     @classmethod
     def check(cls) -> str:
