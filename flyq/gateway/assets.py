@@ -48,7 +48,6 @@ class Assets:
         self._files: dict[str, _File] | None = None
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
         return [
             web.get("/", self._to_page),
             web.get("/ui", self._to_page),

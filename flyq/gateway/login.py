@@ -52,11 +52,9 @@ class LoginPage:
         self._one = asyncio.Semaphore()
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
         return [web.get("/login", self.form), web.post("/login", self.enter)]
 
     async def form(self, _: web.Request) -> web.Response:
-        """An empty one."""
         return _page("")
 
     async def enter(self, request: web.Request) -> web.Response:

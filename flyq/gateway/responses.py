@@ -41,7 +41,6 @@ def json_response(body: Any, status: int = 200) -> web.Response:
 
 
 def error_body(error: FlyqError) -> dict[str, Any]:
-    """The one form of errors over HTTP."""
     return {
         "error": {
             "code": error.code,

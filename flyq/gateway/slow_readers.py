@@ -32,7 +32,6 @@ class UnreadResponse:
 
     @property
     def unsent(self) -> int:
-        """Bytes that wait to be sent."""
         return self._transport.get_write_buffer_size()
 
     def check_deadlines(self, now: float) -> None:
@@ -47,7 +46,6 @@ class UnreadResponse:
             self.abort()
 
     def abort(self) -> None:
-        """Close the connection at once."""
         self._transport.abort()
 
     def over(self) -> None:

@@ -50,5 +50,4 @@ CODES = frozenset(value for name, value in list(globals().items()) if name.isupp
 
 
 def runbook(code: str) -> str:
-    """Where the runbook says what to do."""
     return f"docs/runbook.md#{code}"

@@ -155,7 +155,6 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
         return self.users.get(name)
 
     def token(self, token_id: str) -> Token | None:
-        """The token of this id."""
         return self.tokens.get(token_id)
 
     def rules(self, principal: str, kind: ResourceKind) -> tuple[Acl, ...]:
@@ -188,7 +187,6 @@ def check_user_name(name: str) -> str:
 
 
 def user_principal(name: str) -> str:
-    """The principal that a user is."""
     return USER_PREFIX + name
 
 

@@ -191,7 +191,6 @@ class ClientConnection(FrameConnection):
         return None if tls is None else tls.getpeercert(binary_form=True)
 
     async def aclose(self) -> None:
-        """Close and wait for it."""
         self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by the client")
         self.close()
         await self.closed
@@ -199,7 +198,6 @@ class ClientConnection(FrameConnection):
     # -- bytes in -----------------------------------------------------------------------------------------
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came."""
         self.last_received = self._loop.time()
         try:
             if self._handshake is not None:

@@ -52,7 +52,6 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._joins_writes = type(transport).__module__.startswith("uvloop")
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the loop receives to."""
         return self._assembler.get_buffer()
 
     def send_frame(
@@ -84,11 +83,9 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     @property
     def unsent(self) -> int:
-        """Bytes that wait to be sent."""
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
 
     def pause_writing(self) -> None:
-        """The peer does not take its bytes."""
         self._writing_paused = True
         if self._paced is not None:
             self._paced.pause()
@@ -105,12 +102,10 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Close at once."""
         if self._transport is not None:
             self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The connection is over, by whichever side."""
         self.is_closed = True
         # uvloop's TLS keeps the methods of its protocol for ever: a circle, with buffers that the collector cannot see
         self._transport = self._paced = None

@@ -48,16 +48,13 @@ class PacedTls(asyncio.Transport):
         self._go_on()
 
     def writelines(self, list_of_data: Iterable[Buffer]) -> None:
-        """`write` each."""
         for data in list_of_data:
             self.write(data)
 
     def pause(self) -> None:
-        """The transport wants no more for now."""
         self.is_full = True
 
     def resume(self) -> None:
-        """It does again."""
         self.is_full = False
         self._go_on()
 
@@ -80,36 +77,28 @@ class PacedTls(asyncio.Transport):
         return self._size + behind + (PIECE if behind else 0)
 
     def close(self) -> None:
-        """Once everything is sent."""
         self._ends = True
         self._go_on()
 
     def abort(self) -> None:
-        """At once."""
         self._waiting.clear()
         self._size = 0
         self._transport.abort()
 
     def is_closing(self) -> bool:
-        """Is it closed, or soon?"""
         return self._ends or self._transport.is_closing()
 
     def pause_reading(self) -> None:
-        """As the transport."""
         self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        """As the transport."""
         self._transport.resume_reading()
 
     def is_reading(self) -> bool:
-        """As the transport."""
         return self._transport.is_reading()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """As the transport."""
         self._transport.set_protocol(protocol)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As the transport."""
         return self._transport.get_extra_info(name, default)

@@ -66,11 +66,9 @@ class OpenGate:
     """Of a broker that asks nobody."""
 
     def asks(self) -> bool:
-        """See `Gate`."""
         return False
 
     def over(self, session: Session) -> str:
-        """See `Gate`."""
         return ""
 
 
@@ -161,7 +159,6 @@ class ConnectionRegistry:
         self.waits[limit] = self.waits.get(limit, 0.0) + seconds
 
     def add(self, connection: Watched) -> None:
-        """A connection was made."""
         self.connections.add(connection)
         self._begin_sweeping()
 
@@ -171,7 +168,6 @@ class ConnectionRegistry:
         self._begin_sweeping()
 
     def remove(self, connection: Watched) -> None:
-        """A connection is over."""
         self.connections.discard(connection)
 
     async def close(self, timeout: float = 5.0) -> None:
@@ -189,7 +185,6 @@ class ConnectionRegistry:
 
     @property
     def is_closing(self) -> bool:
-        """The broker is stopping."""
         return self._closing
 
     def patience(self, now: float, holds_much: bool) -> float:

@@ -62,7 +62,6 @@ class Outbox:
             self._loop.call_soon(self.send)
 
     def send(self) -> None:
-        """Send all that there are."""
         if self._frames:
             frames, self._frames = self._frames, []
             self._size = 0
@@ -99,7 +98,6 @@ class ServerConnection(FrameConnection):
         self._registry.add(self)
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came."""
         if self._failed:
             return
         self.last_received = self._loop.time()
@@ -343,7 +341,6 @@ class ServerConnection(FrameConnection):
         self._unsent = unsent
 
     def check_deadlines(self, now: float) -> None:
-        """Close the connection when its peer is too slow."""
         deadlines = self._deadlines
         if deadlines.paused_at is not None:
             self._count_unsent()

@@ -116,7 +116,6 @@ class ConnectionThrottle:
         return math.ceil(self._payer.wait(now) * 1000)
 
     def close(self) -> None:
-        """Look no more."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

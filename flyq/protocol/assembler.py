@@ -117,7 +117,6 @@ class FrameAssembler:
         self._budget.give(held)
 
     def close(self) -> None:
-        """Give everything back."""
         taken, self._taken = self._taken, 0
         self._view = None
         self._rest = b""

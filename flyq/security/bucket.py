@@ -31,7 +31,6 @@ class TokenBucket:
         return 0.0 if level >= 0 else min(LONGEST, -level / self.rate)
 
     def has(self, amount: float, now: float) -> bool:
-        """Is there so much in it?"""
         return self._now(now) >= amount
 
     def _now(self, now: float) -> float:

@@ -79,6 +79,5 @@ def setup_logging(level: str = "info", form: str = "text", stream: TextIO | None
 
 
 def log_event(logger: logging.Logger, level: int, message: str, **fields: Any) -> None:
-    """One event with its facts as fields."""
     if logger.isEnabledFor(level):
         logger.log(level, "%s", message, extra={"fields": fields})

@@ -52,7 +52,6 @@ class HistogramCell:
         self.total = 0.0
 
     def observe(self, value: float) -> None:
-        """Count one value."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.total += value
 
@@ -78,7 +77,6 @@ class Family:
         self._cells.pop(values, None)
 
     def snapshot(self) -> Snapshot:
-        """The numbers now."""
         return Snapshot(self.name, self.help, self.kind, self.labels, [(k, c.value) for k, c in self._cells.items()])
 
 
@@ -101,7 +99,6 @@ class Histogram:
         return cell
 
     def snapshot(self) -> Snapshot:
-        """The numbers now."""
         samples = [(k, (self.bounds, tuple(c.counts), c.total)) for k, c in self._cells.items()]
         return Snapshot(self.name, self.help, HISTOGRAM, self.labels, samples)
 
@@ -125,13 +122,11 @@ class Metrics:
         return self._add(Family(name, text, COUNTER, labels))
 
     def gauge(self, name: str, text: str, labels: Sequence[str] = ()) -> Family:
-        """A number that goes up and down."""
         return self._add(Family(name, text, GAUGE, labels))
 
     def histogram(
         self, name: str, text: str, labels: Sequence[str] = (), bounds: Sequence[float] = LATENCY_BOUNDS
     ) -> Histogram:
-        """Counts of values by size."""
         histogram = Histogram(name, text, labels, bounds)
         self._claim(name)
         self._families[name] = histogram

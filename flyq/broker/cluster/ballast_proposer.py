@@ -46,7 +46,6 @@ class BallastProposer:
         self._make_room = make_room
 
     async def __call__(self, command: bytes) -> Applied:
-        """As the node's `propose`."""
         try:
             return await self._node.propose(command)
         except StorageFull:

@@ -134,32 +134,25 @@ class ClusterConsensus:
     # -- as the node ----------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """See `Consensus.start`."""
         await self._node.start()
 
     async def stop(self) -> None:
-        """See `Consensus.stop`."""
         self._wait.give_up(BrokerShuttingDown("the broker is stopping; the change was committed"))
         await self._node.stop()
 
     def leader(self) -> int | None:
-        """See `Consensus.leader`."""
         return self._node.leader()
 
     def is_leader(self) -> bool:
-        """See `Consensus.is_leader`."""
         return self._node.is_leader()
 
     def applied_index(self) -> int:
-        """See `Consensus.applied_index`."""
         return self._node.applied_index()
 
     def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None = None) -> None:
-        """See `Consensus.subscribe`."""
         self._node.subscribe(applied, restored)
 
     async def take_snapshot(self) -> None:
-        """See `Consensus.take_snapshot`."""
         await self._node.take_snapshot()
 
     # -- proposals ------------------------------------------------------------------------------------------
@@ -286,11 +279,9 @@ class Within:
         self._consensus, self._deadline = consensus, deadline
 
     async def propose(self, command: bytes) -> Applied:
-        """See `ClusterConsensus.propose`."""
         return await self._consensus.propose(command, self._deadline)
 
     async def barrier(self) -> int:
-        """See `ClusterConsensus.barrier`."""
         return await self._consensus.barrier(self._deadline)
 
 

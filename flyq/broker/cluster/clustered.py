@@ -116,7 +116,6 @@ class ClusterControlPlane(ControlPlane):
         self._membership.start()
 
     def follow(self, partitions: Partitions) -> None:
-        """See `ControlPlane`."""
         super().follow(partitions)
         self._door.partitions = partitions
 
@@ -160,11 +159,9 @@ class ClusterControlPlane(ControlPlane):
         return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)
 
     def serve(self, method: Method, handler: CallHandler) -> None:
-        """See `ControlPlane`."""
         self._door.serve(method, handler)
 
     def not_ready(self) -> Sequence[str]:
-        """See `ControlPlane`."""
         reasons = []
         away = [peer for peer in self._others if not self._parts.network.connected(peer)]
         if not self._in_majority():
@@ -189,7 +186,6 @@ class ClusterControlPlane(ControlPlane):
         return reasons
 
     def links(self) -> Links:
-        """See `ControlPlane`."""
         network = self._parts.network
         connected = sum(network.connected(peer) for peer in self._others)
         return Links(len(self._parts.voters), connected, sum(network.refused[reason] for reason in _STRANGERS))
@@ -201,7 +197,6 @@ class ClusterControlPlane(ControlPlane):
     # -- the end --------------------------------------------------------------------------------------------
 
     def has_heirs(self) -> bool:
-        """See `ControlPlane`."""
         image = self.machine.image
         live = [broker for broker in self._others if broker in image.brokers and broker not in image.fenced]
         return self._in_majority() and bool(live)
@@ -221,7 +216,6 @@ class ClusterControlPlane(ControlPlane):
             )
 
     async def stop(self) -> None:
-        """See `ControlPlane`."""
         await self._membership.stop()
         await self._judgements.stop()
         try:

@@ -78,7 +78,6 @@ class Membership:
     # -- life -----------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin to look around."""
         self._plan(self._clock.monotonic())
 
     def live(self, lease: Lease) -> None:
@@ -98,7 +97,6 @@ class Membership:
         self._lease = None
 
     async def stop(self) -> None:
-        """Neither live nor judge."""
         self._stopped = True
         self._lease = self._sessions = None
         if self._timer is not None:

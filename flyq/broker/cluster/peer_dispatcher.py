@@ -33,14 +33,12 @@ class PeerDispatcher:
         self._handlers: dict[int, CallHandler] = {}
 
     def serve(self, method: Method, handler: CallHandler) -> None:
-        """Calls of `method` go there."""
         self._handlers[method] = handler
 
     def peer_connected(self, peer: int) -> None:
         """A link stands: what is to be sent is sent when it is due."""
 
     def peer_lost(self, peer: int) -> None:
-        """The link broke."""
         if self.partitions is not None:
             self.partitions.peer_lost(peer)
 
@@ -49,7 +47,6 @@ class PeerDispatcher:
         self._on_refused(peer)
 
     def peer_frame(self, peer: int, frame: PeerFrame) -> None:
-        """A replication frame; its sender is the peer."""
         if self.partitions is not None:
             self.partitions.peer_frame(frame)
 

@@ -28,7 +28,6 @@ class Proposals:
         self.dropped = 0
 
     def __call__(self, command: Command) -> None:
-        """Send it on its way."""
         if self._stopped:
             return
         if len(self._tasks) >= MOST:

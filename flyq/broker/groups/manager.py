@@ -45,6 +45,5 @@ class Groups:
         await self.shell.stop()
 
     async def stop(self) -> None:
-        """Write no more."""
         await self.shell.stop()
         await self.logs.stop()

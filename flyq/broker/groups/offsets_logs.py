@@ -118,7 +118,6 @@ class OffsetsLogs:
         self._opened = {}
 
     def _rebuild_soon(self, number: int) -> None:
-        """It is damaged."""
         self._stale.add(number)
         self._changed.set()
 

@@ -39,7 +39,6 @@ class OffsetsPartition:
 
     @property
     def config(self) -> TopicConfig:
-        """Of the log."""
         return self.log.config
 
     @property
@@ -72,7 +71,6 @@ class OffsetsPartition:
         return self.log.describe()
 
     async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
-        """See `Log.segment_details`."""
         return await self._context.run(self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
@@ -155,14 +153,12 @@ class OffsetsPartition:
         return NotReady(f"partition {self.id.partition} of {self.topic} is being rebuilt; retry shortly")
 
     def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
-        """See `ServedPartition`."""
         if self.rebuilding or self.high_watermark > offset:
             asyncio.get_running_loop().call_soon(wake)
             return _nothing
         return self._readers.add(offset, wake)
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
-        """See `ServedPartition`."""
         self._check()
         try:
             return await self._context.run(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)

@@ -34,6 +34,5 @@ class Series:
             self._numbers[key] = max(known, number) if self._metric.is_level else known + number
 
     def snapshot(self) -> Snapshot:
-        """What was gathered."""
         metric = self._metric
         return Snapshot(metric.name, metric.meaning, metric.kind, metric.labels, self._numbers.items())

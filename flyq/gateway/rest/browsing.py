@@ -38,7 +38,6 @@ class Filter(NamedTuple):
         )
 
     def fits(self, record: StoredRecord) -> bool:
-        """Is it one?"""
         if self.key is not None and record.key != self.key:
             return False
         if self.value and self.value not in (record.value or b""):
@@ -65,7 +64,6 @@ class Page(NamedTuple):
     size: int
 
     def is_full(self, wanted: Wanted) -> bool:
-        """Nothing more fits."""
         return len(self.records) >= wanted.limit or self.size >= PAGE_BYTES
 
     def behind(self, older: list[dict[str, Any]], start: int, wanted: Wanted) -> Page:

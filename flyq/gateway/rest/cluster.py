@@ -33,7 +33,6 @@ class RestCluster:
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
         return [
             web.get("/v1/cluster", self.cluster),
             web.get("/v1/cluster/health", self.health),

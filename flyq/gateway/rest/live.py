@@ -93,7 +93,6 @@ class Live:
         return await asyncio.shield(self._answers[key][1])
 
     def stop(self) -> None:
-        """The broker is stopping."""
         for stream in self.streams:
             stream.end()
 
@@ -118,7 +117,6 @@ class _Stream:
         return sum(map(len, self._newest.values()))
 
     def end(self) -> None:
-        """Nothing more is sent."""
         self._over = True
         self._wake.set()
 

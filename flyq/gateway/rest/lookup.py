@@ -29,7 +29,6 @@ class RestLookup:
         self._ask = ask
 
     def routes(self) -> list[web.RouteDef]:
-        """The only one."""
         return [web.get("/v1/topics/{name}/lookup", self.find)]
 
     async def find(self, request: web.Request) -> web.Response:

@@ -54,7 +54,6 @@ class RestRecords:
         self._gate = asyncio.Semaphore(_AT_ONCE)
 
     def routes(self) -> list[web.RouteDef]:
-        """The only one."""
         return [web.get("/v1/topics/{name}/records", self.records)]
 
     async def records(self, request: web.Request) -> web.Response:

@@ -43,7 +43,6 @@ class Rest:
         )
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
         return [
             web.get("/v1/topics", self.topics),
             web.get("/v1/topics/{name}", self.topic),

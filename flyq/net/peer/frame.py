@@ -34,7 +34,6 @@ class Frame(NamedTuple):
 
 
 def encode_frame(kind: int, body: Buffer = b"") -> bytes:
-    """The bytes of a frame."""
     return _HEAD.pack(len(body) + 1, kind) + body
 
 
@@ -76,7 +75,6 @@ class FrameReader:
         return self._view[self._end :]
 
     def received(self, size: int) -> None:
-        """So many bytes came into the buffer."""
         body = self._body
         if body is not None and self._filled < len(body):
             self._filled += size
@@ -84,7 +82,6 @@ class FrameReader:
             self._end += size
 
     def add(self, data: Buffer) -> None:
-        """Take bytes."""
         view, at = memoryview(data), 0
         while at < len(view):
             buffer = self.get_buffer()

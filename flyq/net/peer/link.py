@@ -63,7 +63,6 @@ class Link(asyncio.BufferedProtocol):
     # -- the loop's calls -----------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The bare connection."""
         self._transport = cast(asyncio.Transport, transport)
         self._out.begin(self._transport)
         if self._pipe is None:
@@ -77,7 +76,6 @@ class Link(asyncio.BufferedProtocol):
         return self._reader.get_buffer() if self._pipe is None else self._shared
 
     def buffer_updated(self, size: int) -> None:
-        """Bytes came."""
         self._last_received = self._loop.time()
         self.silent = False
         if self._heard is not None and not self._heard.done():
@@ -101,11 +99,9 @@ class Link(asyncio.BufferedProtocol):
             self._not_secured(error)
 
     def pause_writing(self) -> None:
-        """The system takes no more."""
         self._out.pause()
 
     def resume_writing(self) -> None:
-        """It takes bytes again."""
         self._out.resume()
 
     def eof_received(self) -> bool:
@@ -113,7 +109,6 @@ class Link(asyncio.BufferedProtocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The end, whatever the reason."""
         self._over = True
         self._out.clear()
         if not self.closed.done():
@@ -139,7 +134,6 @@ class Link(asyncio.BufferedProtocol):
         self._go_on()
 
     def say_hello(self, hello: Hello) -> None:
-        """Send the own hello."""
         self._write(encode_frame(KIND_HELLO, encode_hello(hello, self._settings.protocol)))
 
     async def hear_hello(self) -> Hello:
@@ -167,7 +161,6 @@ class Link(asyncio.BufferedProtocol):
 
     @property
     def unsent(self) -> int:
-        """Bytes that wait to be sent."""
         return self._out.unsent
 
     def send(self, parts: Sequence[Buffer]) -> bool:
@@ -215,7 +208,6 @@ class Link(asyncio.BufferedProtocol):
         self.abort()
 
     def abort(self) -> None:
-        """End at once."""
         self._over = True
         if self._transport is not None:
             self._transport.abort()

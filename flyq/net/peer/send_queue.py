@@ -35,13 +35,11 @@ class Outgoing:
         self._due = False
 
     def begin(self, transport: asyncio.Transport) -> None:
-        """The connection stands."""
         self._transport = transport
         transport.set_write_buffer_limits(high=0)  # so it says when the system takes no more
 
     @property
     def unsent(self) -> int:
-        """Bytes that wait."""
         return self._size + (self._transport.get_write_buffer_size() if self._transport is not None else 0)
 
     def put(self, parts: Iterable[Buffer], size: int) -> None:
@@ -54,11 +52,9 @@ class Outgoing:
             self._loop.call_soon(self._flush)
 
     def pause(self) -> None:
-        """The system takes no more."""
         self._paused = True
 
     def resume(self) -> None:
-        """It takes bytes again."""
         self._paused = False
         if not self._due:
             self._flush()
@@ -69,7 +65,6 @@ class Outgoing:
             self._write(self._transport)
 
     def clear(self) -> None:
-        """Nothing of it is sent."""
         self._parts.clear()
         self._size = 0
         self._transport = None

@@ -94,7 +94,6 @@ class TlsTransport:
 
     @property
     def port(self) -> int:
-        """The port that was bound."""
         assert self._server is not None
         return int(self._server.sockets[0].getsockname()[1])
 
@@ -128,11 +127,9 @@ class TlsTransport:
             raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
 
     def set_peer(self, node_id: int, address: Address) -> None:
-        """A peer is at another address from now on."""
         self._peers[node_id] = address
 
     async def start(self, receiver: Receiver) -> None:
-        """See `Transport.start`."""
         if self._server is None:
             await self.bind()
         assert self._server is not None
@@ -146,7 +143,6 @@ class TlsTransport:
                 self._spawn(self._knock_forever(peer))
 
     async def stop(self) -> None:
-        """See `Transport.stop`."""
         self._stopped = True
         if self._server is not None:
             await close_port(self._server)
@@ -163,7 +159,6 @@ class TlsTransport:
             await self._server.wait_closed()
 
     def send(self, peer: int, body: bytes) -> bool:
-        """See `Transport.send`."""
         return self.send_parts(peer, (body,))
 
     def send_parts(self, peer: int, parts: Sequence[Buffer]) -> bool:
@@ -172,7 +167,6 @@ class TlsTransport:
         return link is not None and link.send(parts)
 
     def connected(self, peer: int) -> bool:
-        """Is there a link?"""
         return peer in self._links
 
     def disconnect(self, peer: int) -> None:
@@ -182,7 +176,6 @@ class TlsTransport:
             link.abort()
 
     def unsent(self, peer: int) -> int:
-        """See `Transport.unsent`."""
         link = self._links.get(peer)
         return link.unsent if link is not None else 0
 

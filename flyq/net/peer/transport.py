@@ -98,7 +98,6 @@ class Transport(Protocol):
 
 
 def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
-    """The body of a hello frame."""
     return encode([protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.life, hello.rejoin])
 
 

@@ -41,7 +41,6 @@ class Attempts:
         return max(0.0, until - now)
 
     def failed(self, remote: str, name: str, now: float) -> None:
-        """One more."""
         place = place_of(remote)
         if self._add((place, name), FREE, now) <= FREE:
             self._add((place, ""), FREE_OF_ALL, now)

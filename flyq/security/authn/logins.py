@@ -114,7 +114,6 @@ class Logins:
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
     def failed(self, remote: str, name: str) -> None:
-        """A login came to nothing."""
         name = _cut(name)
         self._attempts.failed(remote, name, self._now())
         self._told("refused", remote, name)

@@ -82,7 +82,6 @@ class ScramClient:
         self._server_signature = b""
 
     def first(self) -> bytes:
-        """The first message to the server."""
         return (self._header + self._bare).encode()
 
     def final(self, server_first: bytes) -> bytes:

@@ -22,7 +22,6 @@ def token_text(token_id: str, secret: bytes) -> str:
 
 
 def secret_hash(secret: bytes) -> bytes:
-    """What the cluster keeps."""
     return hashlib.sha256(secret).digest()
 
 
@@ -40,5 +39,4 @@ def check_token(view: SecurityView, text: str, now_ms: int) -> Token:
 
 
 def is_expired(token: Token, now_ms: int) -> bool:
-    """Is its time over?"""
     return 0 < token.expires_ms <= now_ms

@@ -15,7 +15,6 @@ _LINE = re.compile(r"([^:]+):SCRAM-SHA-256\$([0-9]{1,9}):([^$:\s]+)\$([^$:\s]+):
 
 
 def write_verifier(user: str, credential: ScramCredential) -> str:
-    """The line."""
     salt, stored, server = (
         base64.b64encode(part).decode() for part in (credential.salt, credential.stored_key, credential.server_key)
     )

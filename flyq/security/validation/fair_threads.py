@@ -29,7 +29,6 @@ class FairThreads:
         self._busy: Counter[str] = Counter()
 
     def of(self, owner: str) -> Executor:
-        """The threads as `owner` has them."""
         return _Share(self, owner)
 
     def add(self, owner: str, call: Callable[[], _T]) -> Future[_T]:

@@ -139,7 +139,6 @@ PLUG_INS = "flyq.validator"
 
 @lru_cache(maxsize=1024)
 def built_in(rule: str) -> Validator:
-    """See `Find`."""
     name, _, argument = rule.partition(":")
     if name not in RULES:
         raise InvalidConfig(f"there is no validator {name!r}{did_you_mean(name, [*RULES, *FILES])}")

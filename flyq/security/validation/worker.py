@@ -161,7 +161,6 @@ def judge(library: Library, data: bytes) -> bytes:
 
 
 def main(folder: str, seconds: str, memory: str) -> None:
-    """The process."""
     answer(partial(judge, Library(folder)), float(seconds), int(memory))
 
 
