@@ -22,7 +22,7 @@ from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response, json_response
 from flyq.gateway.rest.live import Live
 from flyq.gateway.rest.topics import Rest
-from flyq.gateway.slow_readers import affordable
+from flyq.gateway.slow_readers import check_response_budget
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.descriptors import descriptor_budget
@@ -37,7 +37,7 @@ from flyq.model.errors import (
 from flyq.model.limits import KIB
 from flyq.net.listen import close_port, listen_addresses
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.tls_acceptor import TlsAcceptor, Welcome, open_door
+from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, open_door
 from flyq.security.authn.logins import Logins
 from flyq.security.tls.port_tls import PortTls
 from flyq.telemetry.exposition import CONTENT_TYPE, Snapshot
@@ -187,7 +187,7 @@ class Gateway:
         try:
             if self._who is not None:
                 (self._who.known if request.path in (*PAGES, "/v1/live") else self._who.note)(request)
-            return affordable(self._registry, await metered(self._registry, request, handler))
+            return check_response_budget(self._registry, await metered(self._registry, request, handler))
         except FlyqError as error:
             return error_response(error) if self._who is None else _refused(request, error)
         except web.HTTPNotFound:
@@ -252,10 +252,12 @@ def _forget_applications() -> None:
         kept.cache_clear()
 
 
-def _over_tls(tls: Callable[[], PortTls], connection: Callable[[tuple[str, bytes]], GatewayProtocol]) -> Welcome:
+def _over_tls(
+    tls: Callable[[], PortTls], connection: Callable[[tuple[str, bytes]], GatewayProtocol]
+) -> HandshakeOptions:
     """For one connection."""
     current = tls()
-    return Welcome(current.context, partial(connection, current.binding), current.handshake)
+    return HandshakeOptions(current.context, partial(connection, current.binding), current.handshake)
 
 
 def _refused(request: web.Request, error: FlyqError) -> web.Response:

@@ -55,7 +55,7 @@ class UnreadResponse:
         self._registry.held.discard(self)
 
 
-def affordable(registry: ConnectionRegistry, response: web.StreamResponse) -> web.StreamResponse:
+def check_response_budget(registry: ConnectionRegistry, response: web.StreamResponse) -> web.StreamResponse:
     """The same response. Raises `BrokerBusy` when it is large, and too much waits already for those who do not read."""
     body = response.body if isinstance(response, web.Response) else None
     if isinstance(body, bytes) and len(body) > _SMALL >= registry.answer_allowance():

@@ -182,7 +182,7 @@ RAFT_LINK_TIMEOUT_MS = 3_500
 """Silence after which a link is closed; longer than the longest election timeout."""
 RAFT_LINK_IDLE_MS = 500
 """A side that sent nothing for that long sends a heartbeat, so that an idle link is known to be alive."""
-MAX_RAFT_STRANGERS = 32
+MAX_UNAUTHENTICATED_PEERS = 32
 """Unauthenticated peer connections, about 40 KiB each. At the limit, the oldest is evicted."""
 MAX_RAFT_HELLO = 1_024
 """Bytes of a hello frame: all that is read before the peer has been accepted."""

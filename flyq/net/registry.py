@@ -39,7 +39,7 @@ class Holder(Protocol):
         ...
 
 
-class Watched(Holder, Protocol):
+class TrackedConnection(Holder, Protocol):
     """What the registry needs of a connection."""
 
     closed: asyncio.Future[None]
@@ -50,7 +50,7 @@ class Watched(Holder, Protocol):
         ...
 
 
-class Gate(Protocol):
+class SessionPolicy(Protocol):
     """Who has to say who it is, and whose login is over; `flyq.security.authn.logins.Logins` is the real one."""
 
     def asks(self) -> bool:
@@ -62,7 +62,7 @@ class Gate(Protocol):
         ...
 
 
-class OpenGate:
+class AnonymousSessionPolicy:
     """Of a broker that asks nobody."""
 
     def asks(self) -> bool:
@@ -83,15 +83,17 @@ def _ignore(api: Api, seconds: float, error: int, stages: Stages | None) -> None
 class ConnectionRegistry:
     """All client connections of a broker."""
 
-    def __init__(self, handler: Handler, *, observe: RequestObserver = _ignore, gate: Gate | None = None) -> None:
+    def __init__(
+        self, handler: Handler, *, observe: RequestObserver = _ignore, gate: SessionPolicy | None = None
+    ) -> None:
         self.handler = handler
-        self._gate = gate or OpenGate()
+        self._gate = gate or AnonymousSessionPolicy()
         self.observe = observe
         self.budget = ByteBudget()
         self.meter: Meter | None = None
         """None = there are no quotas, and nothing is counted."""
         self.unsent = 0
-        self.connections: set[Watched] = set()
+        self.connections: set[TrackedConnection] = set()
         self.held: set[Holder] = set()
         """Others whose peers do not take their answers now."""
         self.memory_waits = 0
@@ -158,7 +160,7 @@ class ConnectionRegistry:
         """Somebody has used up what `limit` allows, and waits for that long."""
         self.waits[limit] = self.waits.get(limit, 0.0) + seconds
 
-    def add(self, connection: Watched) -> None:
+    def add(self, connection: TrackedConnection) -> None:
         self.connections.add(connection)
         self._begin_sweeping()
 
@@ -167,7 +169,7 @@ class ConnectionRegistry:
         self.held.add(holder)
         self._begin_sweeping()
 
-    def remove(self, connection: Watched) -> None:
+    def remove(self, connection: TrackedConnection) -> None:
         self.connections.discard(connection)
 
     async def close(self, timeout: float = 5.0) -> None:

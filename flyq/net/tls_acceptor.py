@@ -31,7 +31,7 @@ _RECORD_HEADER = 5
 _MAX_RECORD = 16 * KIB
 
 
-class Welcome(NamedTuple):
+class HandshakeOptions(NamedTuple):
     """For one connection: the certificate of this moment, who serves it after the handshake, and how many seconds of
     the event loop a handshake takes."""
 
@@ -40,10 +40,10 @@ class Welcome(NamedTuple):
     cost: float = 0.0
 
 
-Connected = Callable[[], Welcome]
+Connected = Callable[[], HandshakeOptions]
 
 
-class Pace:
+class HandshakeRateLimiter:
     """When the next one may begin; seconds of any clock that does not go back."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class TlsAcceptor:
         self._line = asyncio.Lock()
         """Whose turn it is to shake hands."""
         self._in_line = 0
-        self._pace = Pace()
+        self._pace = HandshakeRateLimiter()
         self._line_moves = asyncio.Event()
         self._accepting = [self._loop.create_task(self._accept(one), name="flyq-accept") for one in listening]
 
@@ -80,7 +80,7 @@ class TlsAcceptor:
             task.cancel()
 
     async def _accept(self, listening: socket.socket) -> None:
-        pace = Pace()
+        pace = HandshakeRateLimiter()
         with listening:  # closed here: not before the loop has forgotten it
             while True:
                 while self._in_line >= LINE:

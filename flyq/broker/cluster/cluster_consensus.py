@@ -157,9 +157,9 @@ class ClusterConsensus:
 
     # -- proposals ------------------------------------------------------------------------------------------
 
-    def within(self, deadline: float) -> Within:
+    def within(self, deadline: float) -> DeadlineConsensus:
         """The same for one request, which ends at `deadline` (the loop's time)."""
-        return Within(self, deadline)
+        return DeadlineConsensus(self, deadline)
 
     async def propose(self, command: bytes, deadline: float | None = None) -> Applied:
         """See `Consensus.propose`; `result` is an `Outcome` (of a remote command: its reply, and no records). Also
@@ -272,7 +272,7 @@ class ClusterConsensus:
         return cbor.encode([await self._node.barrier()]), ()
 
 
-class Within:
+class DeadlineConsensus:
     """`ClusterConsensus` with the deadline of one request."""
 
     def __init__(self, consensus: ClusterConsensus, deadline: float) -> None:

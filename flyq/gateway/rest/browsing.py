@@ -48,7 +48,7 @@ class Filter(NamedTuple):
         return any(found == name and value in (None, content) for found, content in record.headers)
 
 
-class Wanted(NamedTuple):
+class PageRequest(NamedTuple):
     """At most `limit` records, keys and values cut after `cut` bytes."""
 
     limit: int
@@ -63,10 +63,10 @@ class Page(NamedTuple):
     next: int
     size: int
 
-    def is_full(self, wanted: Wanted) -> bool:
+    def is_full(self, wanted: PageRequest) -> bool:
         return len(self.records) >= wanted.limit or self.size >= PAGE_BYTES
 
-    def behind(self, older: list[dict[str, Any]], start: int, wanted: Wanted) -> Page:
+    def behind(self, older: list[dict[str, Any]], start: int, wanted: PageRequest) -> Page:
         """This page (newest first) with older records (oldest first), which lie from `start` on."""
         records, size = list(self.records), self.size
         for record in reversed(older):
@@ -77,7 +77,7 @@ class Page(NamedTuple):
         return Page(records, start, size)
 
 
-def take(data: Buffer, page: Page, wanted: Wanted, end: int, newest: bool = False) -> Page:
+def take(data: Buffer, page: Page, wanted: PageRequest, end: int, newest: bool = False) -> Page:
     """The page with what fits of the batches in `data`, from its `next` up to `end`. `newest`: older ones give way
     instead of ending the page, and `next` is where the rest begins. Raises `CorruptBatch`. Costs what decoding costs:
     call it in a worker."""
@@ -101,7 +101,7 @@ def take(data: Buffer, page: Page, wanted: Wanted, end: int, newest: bool = Fals
     return Page(records, begin if newest else following, size)
 
 
-def take_before(data: Buffer, page: Page, wanted: Wanted, low: int) -> Page:
+def take_before(data: Buffer, page: Page, wanted: PageRequest, low: int) -> Page:
     """The page, newest first, with what fits of the batches in `data`, which come right before its `next`; nothing
     below `low`. Raises and costs as `take`."""
     start = max(low, check_batch(data, 0, len(data)).base_offset)

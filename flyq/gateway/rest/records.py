@@ -15,7 +15,7 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of
 from flyq.gateway.responses import json_response
-from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
+from flyq.gateway.rest.browsing import Filter, Page, PageRequest, take, take_before
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
@@ -62,7 +62,7 @@ class RestRecords:
         query = request.query
         limit = number(query.get("limit", "50"), "limit", 1, MOST_RECORDS)
         cut = number(query.get("cut", str(MOST_BYTES)), "cut", 0, MOST_BYTES)
-        wanted = Wanted(limit, cut, Filter.of(query))
+        wanted = PageRequest(limit, cut, Filter.of(query))
         backwards = query.get("backwards") in ("1", "true")
         places = await self._places(request, query.get("from", "end" if backwards else "start"))
         until = asyncio.get_running_loop().time() + _SECONDS
@@ -85,7 +85,7 @@ class RestRecords:
             }
         )
 
-    async def _forwards(self, request: web.Request, place: _Place, wanted: Wanted, until: float) -> Page:
+    async def _forwards(self, request: web.Request, place: _Place, wanted: PageRequest, until: float) -> Page:
         page = Page([], place.at, 0)
         loop = asyncio.get_running_loop()
         async with self._gate:
@@ -96,7 +96,7 @@ class RestRecords:
                 page = await asyncio.to_thread(take, data, page, wanted, place.high)
         return page
 
-    async def _backwards(self, request: web.Request, place: _Place, wanted: Wanted, until: float) -> Page:
+    async def _backwards(self, request: web.Request, place: _Place, wanted: PageRequest, until: float) -> Page:
         page = Page([], place.at, 0)
         loop = asyncio.get_running_loop()
         async with self._gate:

@@ -75,7 +75,7 @@ async def heard(link: Link, own: Identity, members: Collection[int], peer: int |
     return hello
 
 
-class Knock(asyncio.Protocol):
+class ProbeProtocol(asyncio.Protocol):
     """A connection that ends as soon as it is made."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

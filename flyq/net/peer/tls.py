@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import ConfigError, FlyqError
-from flyq.model.limits import MAX_RAFT_STRANGERS
+from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial
 from flyq.net.listen import close_port, listen_addresses
-from flyq.net.peer.handshake import Knock, Refusals, RefusedError, heard, identified, is_loopback
+from flyq.net.peer.handshake import ProbeProtocol, Refusals, RefusedError, heard, identified, is_loopback
 from flyq.net.peer.link import Link
 from flyq.net.peer.transport import RAFT, Hello, LinkSettings, Receiver, Refusal
 from flyq.security.tls.identity import Identity
@@ -186,7 +186,7 @@ class TlsTransport:
         if self._stopped:
             link.abort()
             return
-        while len(self._strangers) >= MAX_RAFT_STRANGERS:
+        while len(self._strangers) >= MAX_UNAUTHENTICATED_PEERS:
             oldest, _ = self._strangers.popitem(last=False)
             oldest.abort()
         self._strangers[link] = None
@@ -265,7 +265,7 @@ class TlsTransport:
                 await asyncio.shield(link.closed)
                 backoff = MIN_BACKOFF
             else:
-                await self._connect(peer, Knock())
+                await self._connect(peer, ProbeProtocol())
             await asyncio.sleep(backoff * (0.5 + self._rng.random()))
             backoff = min(backoff * 2, self._settings.max_backoff)
 

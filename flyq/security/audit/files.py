@@ -13,7 +13,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 
 from flyq.host.filesystem import File, FileSystem
 from flyq.model.limits import MIB
-from flyq.security.audit.log import LOST, STARTED, STOPPED, Chain, Event, Repeats, verify
+from flyq.security.audit.log import LOST, STARTED, STOPPED, Chain, Event, EventDeduplicator, verify
 
 _log = logging.getLogger("flyq.audit")
 
@@ -61,7 +61,7 @@ class AuditLog:
         self._refused = 0  # counted on the loop
         self._unwritten = 0  # and these two in the thread
         self._told = 0
-        self._repeats = Repeats()
+        self._repeats = EventDeduplicator()
         self._chain: Chain | None = None
         self._file: File | None = None
         self._size = 0

@@ -78,7 +78,7 @@ class Chain:
         return data + b"\n"
 
 
-class Repeats:
+class EventDeduplicator:
     """The same again and again is told once, and a minute later how often it was. A flood of refusals cannot push out
     what was written before it, whatever names it uses."""
 
@@ -140,7 +140,7 @@ class Fault(NamedTuple):
     what: str
 
 
-class Verdict(NamedTuple):
+class VerificationResult(NamedTuple):
     """`first` and `last`: numbers of lines, 0 = there is none. `head`: the hash of the last one. `torn`: the last line
     is not whole: it is being written, or was when the broker crashed."""
 
@@ -156,7 +156,7 @@ def read_line(data: bytes) -> Line:
     return msgspec.json.decode(data, type=Line)
 
 
-def verify(files: Iterable[tuple[str, bytes]]) -> Verdict:
+def verify(files: Iterable[tuple[str, bytes]]) -> VerificationResult:
     """Judge files of one broker, the oldest first. Older ones may be gone, but whole: each is named by the number of
     its first line, and the oldest line that is left is believed if its file begins with it."""
     faults: list[Fault] = []
@@ -189,4 +189,4 @@ def verify(files: Iterable[tuple[str, bytes]]) -> Verdict:
             last, head = line.n, hashlib.sha256(data).hexdigest()
     if not last and not torn:
         faults.append(Fault("", 0, "the log is empty, but a broker writes a line at every start"))
-    return Verdict(first, last, head, torn, tuple(faults))
+    return VerificationResult(first, last, head, torn, tuple(faults))

@@ -26,7 +26,7 @@ class _Failures(NamedTuple):
     until: float
 
 
-class Attempts:
+class LoginBackoff:
     """All times are seconds of one monotonic clock."""
 
     def __init__(self) -> None:

@@ -27,7 +27,7 @@ from flyq.model.security import (
     Token,
     user_principal,
 )
-from flyq.security.authn.attempts import Attempts
+from flyq.security.authn.attempts import LoginBackoff
 from flyq.security.authn.principal_rules import PrincipalRule, certificate_user
 from flyq.security.authn.scram import ChannelBinding, ScramServer, password_fits
 from flyq.security.authn.tokens import check_token, is_expired
@@ -65,7 +65,7 @@ class Logins:
         self._told = told
         self._starting = starting
         self._private = private
-        self._attempts = Attempts()
+        self._attempts = LoginBackoff()
         self._asks = False
         self._judged: SecurityView | None = None
         self.session_ms = session_ms

@@ -47,7 +47,7 @@ def verify_handshake(tls: PeerTls) -> None:
         client.feed(server.to_network())
 
 
-def shown_identity(connection: Any) -> Identity | None:
+def peer_identity(connection: Any) -> Identity | None:
     """Whom the peer's certificate names, after the handshake of an `ssl.SSLObject`. None
     when it names no broker, or several."""
     names = (connection.getpeercert() or {}).get("subjectAltName", ())
@@ -72,7 +72,7 @@ class TlsPipe:
     @property
     def identity(self) -> Identity | None:
         """Whom the peer's certificate names, once established."""
-        return shown_identity(self._object)
+        return peer_identity(self._object)
 
     def start(self) -> None:
         """Begin the handshake; see `to_network`."""

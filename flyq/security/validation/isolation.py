@@ -13,7 +13,7 @@ from flyq.host.helper import Helper
 from flyq.model.errors import RejectedByValidator
 from flyq.model.limits import MIB
 from flyq.security.validation.fair_threads import FairThreads
-from flyq.security.validation.worker import Answer, Question
+from flyq.security.validation.worker import ValidationRequest, ValidationResponse
 
 THREADS = 3
 """One topic has at most two of them."""
@@ -48,7 +48,7 @@ class Isolation:
 
     def check(self, topic: str, rules: Sequence[str], data: Buffer) -> None:
         """Blocks. Raises `RejectedByValidator`."""
-        question = msgspec.msgpack.encode(Question(topic, list(rules), bytes(data)))
+        question = msgspec.msgpack.encode(ValidationRequest(topic, list(rules), bytes(data)))
         seconds = self._settings.timeout_ms / 1000
         helper: Helper | None = None
         try:
@@ -57,7 +57,7 @@ class Isolation:
             if helper is None:
                 helper = self._start()
                 seconds += START_SECONDS
-            answer = msgspec.msgpack.decode(helper.ask(question, seconds), type=Answer)
+            answer = msgspec.msgpack.decode(helper.ask(question, seconds), type=ValidationResponse)
         except TimeoutError:
             self._end(helper)
             raise _failed(rules, f"took longer than {self._settings.timeout_ms} ms") from None

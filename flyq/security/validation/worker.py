@@ -133,7 +133,7 @@ def _schema(rule: str, path: str, content: bytes) -> Validator:
     return check
 
 
-class Question(msgspec.Struct, array_like=True):
+class ValidationRequest(msgspec.Struct, array_like=True):
     """Batches of one partition, and the rules that they must pass."""
 
     topic: str
@@ -141,7 +141,7 @@ class Question(msgspec.Struct, array_like=True):
     data: bytes
 
 
-class Answer(msgspec.Struct, array_like=True):
+class ValidationResponse(msgspec.Struct, array_like=True):
     """`message` empty = they pass."""
 
     message: str = ""
@@ -150,14 +150,14 @@ class Answer(msgspec.Struct, array_like=True):
 
 def judge(library: Library, data: bytes) -> bytes:
     """A question as bytes to an answer as bytes."""
-    question = msgspec.msgpack.decode(data, type=Question)
+    question = msgspec.msgpack.decode(data, type=ValidationRequest)
     try:
         ValidatorChain(question.rules, library.find).check(question.topic, question.data, iter_headers(question.data))
     except RejectedByValidator as error:
-        return msgspec.msgpack.encode(Answer(error.message[:2000], error.details))
+        return msgspec.msgpack.encode(ValidationResponse(error.message[:2000], error.details))
     except FlyqError as error:
-        return msgspec.msgpack.encode(Answer(error.message[:2000]))
-    return msgspec.msgpack.encode(Answer())
+        return msgspec.msgpack.encode(ValidationResponse(error.message[:2000]))
+    return msgspec.msgpack.encode(ValidationResponse())
 
 
 def main(folder: str, seconds: str, memory: str) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flyq.model.cbor import encode as encode_cbor
-from flyq.model.limits import MAX_RAFT_MESSAGE, MAX_RAFT_STRANGERS
+from flyq.model.limits import MAX_RAFT_MESSAGE, MAX_UNAUTHENTICATED_PEERS
 from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, encode_frame
 from flyq.net.peer.transport import Hello, encode_hello
 from flyq.raft import messages
@@ -104,7 +104,7 @@ async def test_slow_strangers_and_a_port_scan(target: Target) -> None:
     for _ in range(1000):
         _, writer = await target.dial()
         open_.append(writer)
-    assert (await target.node.call("status"))["strangers"] <= MAX_RAFT_STRANGERS
+    assert (await target.node.call("status"))["strangers"] <= MAX_UNAUTHENTICATED_PEERS
     _, slow = await target.dial()
     for byte in b"\x16\x03\x01\x02":
         with contextlib.suppress(OSError):

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from flyq.host.names import HostAddress
 from flyq.model.cbor import encode
 from flyq.model.errors import ConfigError, MalformedCbor
-from flyq.model.limits import MAX_RAFT_FRAME, MAX_RAFT_STRANGERS, MAX_RAFT_UNSENT
+from flyq.model.limits import MAX_RAFT_FRAME, MAX_RAFT_UNSENT, MAX_UNAUTHENTICATED_PEERS
 from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, KIND_PING, FrameReader, encode_frame
 from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import RAFT, Hello, Refusal, encode_hello
@@ -384,7 +384,7 @@ async def test_a_port_scan_takes_no_more_than_the_slots(net: Net) -> None:
     for _ in range(300):
         await net.dial(transport.port, None)
         most = max(most, transport.strangers)
-    assert most == MAX_RAFT_STRANGERS
+    assert most == MAX_UNAUTHENTICATED_PEERS
     await net.node(1, [0])
     assert (await events.next())[:2] == ("connected", 1)
 

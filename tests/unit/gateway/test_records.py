@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.gateway.rest import browsing
-from flyq.gateway.rest.browsing import Filter, Page, Wanted, take, take_before
+from flyq.gateway.rest.browsing import Filter, Page, PageRequest, take, take_before
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
 from flyq.model.messages import core as m
@@ -169,10 +169,10 @@ async def test_long_values_are_cut_and_say_so(door: Any) -> None:
 def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(browsing, "PAGE_BYTES", 1000)
     data = batch(0, [b"x" * 300] * 20)
-    page = take(data, Page([], 0, 0), Wanted(100, MIB), 20)
+    page = take(data, Page([], 0, 0), PageRequest(100, MIB), 20)
     assert 2 <= len(page.records) < 6
     assert page.next == len(page.records), "the next page goes on behind it"
-    newest = take(data, Page([], 0, 0), Wanted(100, MIB), 20, newest=True)
+    newest = take(data, Page([], 0, 0), PageRequest(100, MIB), 20, newest=True)
     assert newest.records[-1]["offset"] == 19
     assert len(newest.records) < 12
     assert newest.next == newest.records[0]["offset"], "and there the next page ends"
@@ -180,7 +180,7 @@ def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:
     """All that is looked for lies in one batch, more than a page may have."""
-    data, wanted = batch(0, [b"x"] * 20), Wanted(3, MIB, Filter(value=b"x"))
+    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(value=b"x"))
     page, seen = Page([], 20, 0), list[int]()
     while page.next > 0:
         page = take_before(data, Page([], page.next, 0), wanted, 0)

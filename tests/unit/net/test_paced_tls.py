@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from flyq.net.paced_tls import PIECE, PacedTls
-from flyq.net.tls_acceptor import BURST_SECONDS, Pace
+from flyq.net.tls_acceptor import BURST_SECONDS, HandshakeRateLimiter
 
 
 class Loops:
@@ -90,7 +90,7 @@ def test_an_abort_waits_for_nothing() -> None:
 
 def test_handshakes_keep_their_pace() -> None:
     """After a quiet time there is a burst; then one in each gap."""
-    pace, now, gap, begun = Pace(), 100.0, 0.025, 0
+    pace, now, gap, begun = HandshakeRateLimiter(), 100.0, 0.025, 0
     while now < 110:
         now += pace.take(now, gap)
         begun += 1

@@ -20,8 +20,8 @@ from flyq.security.audit.log import (
     TOGETHER_MS,
     Chain,
     Event,
+    EventDeduplicator,
     Line,
-    Repeats,
     read_line,
     verify,
 )
@@ -201,14 +201,14 @@ def test_a_user_who_is_refused_all_the_time_hides_nobody_else() -> None:
 
 
 def test_changes_are_never_told_together() -> None:
-    repeats = Repeats()
+    repeats = EventDeduplicator()
     same = Event(CHANGE, "User:ann", "10.0.0.1:1", "alter_acls")
     assert [event for _ in range(3) for event in repeats.take(same, 5)] == [same] * 3
 
 
 def test_what_is_remembered_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.security.audit.log.MAX_REPEATED", 10)
-    repeats = Repeats()
+    repeats = EventDeduplicator()
     told = [event for number in range(100) for event in repeats.take(Event(LOGIN, str(number)), 5)]
     assert len(told) == 100
     assert len(repeats._seen) == 10

@@ -19,7 +19,7 @@ from flyq.model.security import (
     Token,
     User,
 )
-from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, Attempts, place_of
+from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, LoginBackoff, place_of
 from flyq.security.authn.logins import PAGE_SECONDS, Logins
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.authn.scram import make_credential
@@ -202,7 +202,7 @@ def test_a_false_token_keeps_nobody_out(cluster: Cluster) -> None:
 
 
 def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
-    attempts, now = Attempts(), 0.0
+    attempts, now = LoginBackoff(), 0.0
     waits = []
     for _ in range(20):
         attempts.failed(HERE, "anna", now)
@@ -222,7 +222,7 @@ def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
 
 def test_nobody_keeps_out_the_users_of_a_proxy() -> None:
     """All have its address. A stranger behind it who fails now and then shut everybody out."""
-    attempts = Attempts()
+    attempts = LoginBackoff()
     attempts.succeeded("10.0.0.9:1", "anna")
     for number in range(2 * FREE_OF_ALL):
         attempts.failed("10.0.0.9:1", f"user-{number}", 0.0)
@@ -234,7 +234,7 @@ def test_nobody_keeps_out_the_users_of_a_proxy() -> None:
 
 
 def test_failures_take_a_bounded_amount_of_memory() -> None:
-    attempts = Attempts()
+    attempts = LoginBackoff()
     for number in range(MAX_REMEMBERED):
         attempts.failed(f"host-{number}:1", "anna", 0.0)
         attempts.succeeded(f"host-{number}:1", "bob")

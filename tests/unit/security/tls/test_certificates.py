@@ -12,7 +12,7 @@ from cryptography import x509
 from flyq.model.errors import ConfigError
 from flyq.security.tls.certificates import AUTHORITY_DAYS, create_authority, issue_node, validity
 from flyq.security.tls.identity import Identity, parse_identity
-from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, shown_identity
+from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, peer_identity
 from tests.support.raft_pki import TestAuthority, now
 
 NOW = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC)
@@ -84,7 +84,7 @@ def handshake(server: PeerTls, client: PeerTls) -> tuple[Identity | None, Identi
                     continue
                 done[at] = True
     assert all(done)
-    return shown_identity(ends[0]), shown_identity(ends[1])
+    return peer_identity(ends[0]), peer_identity(ends[1])
 
 
 def test_both_ends_see_each_other(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from flyq.model.limits import MIB
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from flyq.security.validation.isolation import Isolation, ValidationSettings
-from flyq.security.validation.worker import Question
+from flyq.security.validation.worker import ValidationRequest
 
 SCHEMA = {
     "type": "object",
@@ -145,7 +145,7 @@ def test_a_helper_that_nobody_waits_for_ends_by_itself(tmp_path: Path) -> None:
     """Its broker was killed while it worked."""
     (tmp_path / "endless.py").write_text(FILES["endless.py"])
     helper = Helper("flyq.security.validation.worker", (str(tmp_path), "0.1", str(64 * MIB)))
-    question = Question("orders", ["python:endless"], bytes(build_batch([Message(b"v")], now_ms=1)))
+    question = ValidationRequest("orders", ["python:endless"], bytes(build_batch([Message(b"v")], now_ms=1)))
     with pytest.raises((EOFError, OSError)):
         helper.ask(msgspec.msgpack.encode(question), 60)
     assert helper._process.wait(30) == -signal.SIGALRM
