@@ -1,1 +1,1 @@
-"""Consumer groups: coordinators, assignors, the log of committed offsets (REPLICATION 8)."""
+"""Consumer groups: the coordinator, assignors and the committed offsets log."""

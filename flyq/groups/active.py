@@ -1,7 +1,7 @@
-"""A group that has members, at its coordinator: the target, and the way there in steps that nobody else notices (O4).
+"""The target assignment of a group with members, and incremental rebalancing towards it (O4).
 
-A partition changes hands in three steps: its member is told to release it, says that it has, and only then metadata
-takes it from the one and gives it to the other.
+A partition moves in three steps: the coordinator revokes it, its owner confirms the release, and only then is it
+reassigned in the metadata.
 """
 
 from __future__ import annotations

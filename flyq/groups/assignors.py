@@ -1,7 +1,7 @@
-"""Who gets which partitions: assignors by name, in a registry open to plug-ins. Pure and deterministic.
+"""Deterministic partition assignors and their plugin registry.
 
-An assignor is given the members, the partitions of each topic, and what each member has now; it returns what each
-should have. Every partition of a topic that somebody subscribes to goes to exactly one of those who do.
+An assignor takes the members, each topic's partitions and the current assignment, and returns the target assignment.
+Each partition of a subscribed topic goes to exactly one subscriber.
 """
 
 from __future__ import annotations

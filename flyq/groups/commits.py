@@ -1,8 +1,7 @@
-"""Commits of one broker share commands (O1): gathered for a moment, while another command is under way, or until there
-are many.
+"""Batch a broker's offset commits into metadata commands, without I/O (O1).
 
-A commit that is refused whole is answered before it is gathered; after that each partition is judged where the command
-is applied. Pure: time in, commands out, results in, answers out.
+Commits accumulate briefly, while another command is in flight, or until the batch is full. A wholly invalid commit is
+rejected before batching; individual partitions are validated when the command is applied.
 """
 
 from __future__ import annotations
@@ -78,9 +77,9 @@ class Committing:
         _check(commit)
         size = _size(commit)
         if size > MAX_COMMAND_BYTES - 1024:
-            raise InvalidRequest(f"a commit of {size} bytes fits no command; commit fewer partitions at once")
+            raise InvalidRequest(f"a commit of {size} bytes is too large; commit fewer partitions at once")
         if self._held + size > MOST_WAITING_BYTES:
-            raise BrokerBusy("too many commits are under way; retry with backoff")
+            raise BrokerBusy("too many commits are in flight; retry with backoff")
         self._waiting.append((token, commit))
         self._entries += len(commit.offsets)
         self._bytes += size
@@ -129,7 +128,7 @@ class Committing:
 
     def give_up(self) -> list[Done]:
         """The broker stops: all that has no answer gets one."""
-        error = OutcomeUnknown("the broker stops; commit again elsewhere, with the same epoch and seq")
+        error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
         unanswered = [token for part, _ in self._under_way.values() for token, _ in part]
         unanswered += [token for token, _ in self._waiting]
         self._under_way.clear()

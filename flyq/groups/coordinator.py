@@ -1,8 +1,7 @@
-"""The coordinator of all offsets partitions that one broker leads (O4): heartbeats, metadata and time in; answers and
-commands out. No I/O, no clock, no randomness.
+"""The group coordinator for the offsets partitions that one broker leads, without I/O, clock or randomness (O4).
 
-It decides nothing alone: members, epochs and assignments are metadata's, and every command names its leader epoch. Its
-own are times and what members said last; groups without members cost it nothing.
+Members, epochs and assignments are stored in the metadata, and every command carries the coordinator's leader epoch.
+The coordinator keeps only deadlines and each member's last report, and nothing for empty groups.
 """
 
 from __future__ import annotations
@@ -167,7 +166,7 @@ class GroupCoordinator:
     def _end(self, number: int) -> None:
         """Another one coordinates now: whoever waits is sent there."""
         assert self._image.groups is not None
-        error = NotCoordinator(f"partition {number} of __consumer_offsets has another coordinator now")
+        error = NotCoordinator(f"the coordinator of __consumer_offsets partition {number} has changed")
         for group_id in [g for g in self._groups if self._image.groups.partition_of(g).number == number]:
             for live in self._groups.pop(group_id).live.values():
                 self._answer_waiting(live, error)
@@ -292,7 +291,7 @@ class GroupCoordinator:
             self._refuse(token, request, FencedMember(f"member {request.member.hex()} is being removed"))
             return
         if not moment.lease:
-            self._refuse(token, request, LeaseExpired("the coordinator cannot show that it still is the coordinator"))
+            self._refuse(token, request, LeaseExpired("the coordinator's lease has expired; retry"))
             return
         live.until = moment.now + state.session_ms / 1000
         told = group.told(state, live)
@@ -350,17 +349,17 @@ class GroupCoordinator:
     def _check(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         groups = self._image.groups
         if groups is None:
-            raise NotReady("groups are not set up yet")
+            raise NotReady("consumer groups are not initialized yet; retry")
         partition = groups.partition_of(request.group)
         if request.leader_epoch > partition.leader_epoch:
-            raise NotReady("this broker does not know that coordinator yet")
+            raise NotReady("the request's coordinator epoch is newer than this broker's; retry")
         if partition.number not in self._led:
             raise NotCoordinator(
                 f"broker {partition.coordinator} coordinates the group",
                 {"coordinator": partition.coordinator, "leader_epoch": partition.leader_epoch},
             )
         if not moment.lease:
-            raise LeaseExpired("the coordinator cannot show that it still is the coordinator")
+            raise LeaseExpired("the coordinator's lease has expired; retry")
 
     def _unknown(self, token: Token, request: GroupHeartbeatRequest, moment: Moment, client_id: str, host: str) -> None:
         """The member is not in metadata."""
@@ -372,7 +371,7 @@ class GroupCoordinator:
             raise UnknownMember(f"the group has no member {request.member.hex()}")
         if joining is not None:
             if joining.token is not None:
-                self._refuse(joining.token, joining.request, NotReady("a newer heartbeat took its place"))
+                self._refuse(joining.token, joining.request, NotReady("superseded by a newer heartbeat"))
             joining.token, joining.request = token, request
             if moment.now - joining.proposed_at >= AGAIN_SECONDS:
                 joining.proposed_at = moment.now
@@ -384,16 +383,16 @@ class GroupCoordinator:
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         if len(self._joining) >= MOST_JOINING or not self._join_limiter.may_join(request.group, moment.now):
-            raise BrokerBusy("too many members join at once; retry with backoff")
+            raise BrokerBusy("too many members are joining; retry with backoff")
         if not request.topics:
-            raise InvalidRequest("a member subscribes to at least one topic")
+            raise InvalidRequest("a member must subscribe to at least one topic")
         for topic in request.topics:
             check_topic_name(topic)
         if request.assignor:
             ASSIGNORS.get(request.assignor)
         group = self._groups.get(request.group)
         if group is not None and len(group.state.members) >= number_of(group.state.configs, MAX_MEMBERS):
-            raise GroupFull(f"the group has {len(group.state.members)} members, more are not allowed")
+            raise GroupFull(f"the group is full: it has {len(group.state.members)} members")
 
     def _propose_join(self, request: GroupHeartbeatRequest, client_id: str, host: str) -> None:
         groups = self._image.groups
@@ -421,7 +420,7 @@ class GroupCoordinator:
             self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
             return
         if live.waiting is not None:
-            self._refuse(*live.waiting, NotReady("a newer heartbeat took its place"))
+            self._refuse(*live.waiting, NotReady("superseded by a newer heartbeat"))
         live.waiting = (token, request)
         live.leaving = True
         live.comes_back = request.epoch == LEAVE_STATIC
@@ -439,7 +438,7 @@ class GroupCoordinator:
         if live.going:
             raise FencedMember(f"member {request.member.hex()} is being removed")
         if request.epoch > state.epoch:
-            raise NotReady("this broker does not know that member epoch yet")
+            raise NotReady("the request's member epoch is newer than this broker's; retry")
         if live.heard(state, request):
             group.unsettle((state.member_id,))
             self._steps(group, moment)
@@ -493,7 +492,7 @@ class GroupCoordinator:
         for known in [k for k, joining in self._joining.items() if now - joining.proposed_at > JOINING_SECONDS]:
             joining = self._joining.pop(known)
             if joining.token is not None:
-                self._refuse(joining.token, joining.request, NotReady("the member could not join in time; try again"))
+                self._refuse(joining.token, joining.request, NotReady("joining the group timed out; retry"))
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
         """An operator removes the member: it hears so, and is gone one session after it last heard otherwise. False:

@@ -1,4 +1,4 @@
-"""Committed offsets and tombstones that have expired (O4, O5). Pure; they are judged again where they are applied."""
+"""Find expired committed offsets and tombstones (O4, O5). The controller checks them again before removal."""
 
 from __future__ import annotations
 

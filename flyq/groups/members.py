@@ -1,5 +1,4 @@
-"""What a coordinator keeps of a member beside the metadata: times, and what it was told. All of it may be lost with the
-coordinator; the next one waits a little longer (O4)."""
+"""The coordinator's in-memory member state. It is lost on failover, so a new coordinator extends sessions (O4)."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Records of `__consumer_offsets`: what a committed offset looks like in its log (O5).
+"""The record format of `__consumer_offsets` (O5).
 
     key   = CBOR [1, group, topic_id, partition]
     value = CBOR [1, offset, leader_epoch, metadata, time_ms, member, seq, index], or none: a tombstone
 
-`leader_epoch` is that of the record before the offset (-1 = unknown), `member` and `seq` are the commit's (O1; empty
-and 0 after a reset), `index` is the metadata command that wrote it.
+`leader_epoch` belongs to the record before the offset (-1 if unknown). `member` and `seq` identify the commit (O1;
+empty and 0 after a reset). `index` is the index of the metadata command that wrote it.
 """
 
 from __future__ import annotations
@@ -96,9 +96,9 @@ def decode_offset_record(key: bytes | None, value: bytes | None, log_offset: int
         k = msgspec.convert(cbor.decode(key or b""), _Key)
         v = None if value is None else msgspec.convert(cbor.decode(value), _Value)
     except (MalformedCbor, msgspec.ValidationError) as error:
-        raise CorruptBatch(f"the record is not one of a committed offset: {str(error)[:200]}") from None
+        raise CorruptBatch(f"invalid committed offset record: {str(error)[:200]}") from None
     if k.version != FORMAT or (v is not None and v.version != FORMAT):
-        raise CorruptBatch("the record is of a newer format of committed offsets; read it with a newer FlyQ")
+        raise CorruptBatch("the committed offset record has a newer format; read it with a newer FlyQ")
     entry = None
     if v is not None:
         entry = OffsetEntry(v.offset, v.leader_epoch, v.metadata, v.time_ms, v.member, v.seq, v.index, log_offset)

@@ -1,7 +1,7 @@
-"""The log of a partition of `__consumer_offsets` (O5): batches from what metadata computes, and what to do with them.
+"""Derive the log of a `__consumer_offsets` partition from the metadata, one batch per command (O5).
 
-One command makes one batch. The log is never pushed: each broker appends what it applies, and rebuilds the whole from
-the state when it cannot follow. Its offsets are counted in the state, so any broker's log says the same.
+The log is not replicated. Each broker appends what it applies, and rebuilds the log from the image after a gap. Log
+offsets are assigned in the metadata, so they are the same on every broker.
 """
 
 from __future__ import annotations

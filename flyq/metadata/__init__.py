@@ -1,1 +1,1 @@
-"""The cluster state machine: commands -> records -> replay -> immutable image (REPLICATION 2)."""
+"""The cluster metadata state machine: commands produce records, which are replayed into an immutable image."""

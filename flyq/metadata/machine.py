@@ -1,6 +1,6 @@
-"""The metadata as a state machine for consensus: bytes in, image changed, outcome out.
+"""The metadata state machine that Raft replicates.
 
-Total (R6): whatever the bytes are, `apply` returns; a command that is malformed, refused or unlucky changes nothing.
+`apply` returns for any input (R6). A malformed, rejected or failed command changes nothing.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class MetadataMachine:
                 f"the metadata snapshot belongs to cluster {image.cluster_id!r}, not to {self.image.cluster_id!r}"
             )
         if image.index > index:
-            raise CorruptState(f"the metadata snapshot of index {index} holds changes of index {image.index}")
+            raise CorruptState(f"the metadata snapshot at index {index} contains changes from index {image.index}")
         if self._deleted is not None and image.index > self.image.index:
             for topic_id in self.image.topics_by_id.keys() - image.topics_by_id.keys():
                 self._deleted[topic_id] = self.image.topics_by_id[topic_id]
@@ -82,4 +82,6 @@ class MetadataMachine:
             raise  # depends on the machine, not on the command: going on could make brokers differ
         except Exception as error:
             # A defect, but the same on every broker: refusing costs one command, raising would stop them all for good.
-            return (), refusal(FlyqError(f"a defect of FlyQ; nothing changed: {type(error).__name__}: {error}"[:300]))
+            return (), refusal(
+                FlyqError(f"internal error (a bug in FlyQ); nothing changed: {type(error).__name__}: {error}"[:300])
+            )

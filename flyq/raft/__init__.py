@@ -1,1 +1,1 @@
-"""The consensus seam and what stands behind it; carries bytes and knows nothing of metadata."""
+"""Raft consensus over opaque commands, independent of the metadata that they encode."""

@@ -1,4 +1,4 @@
-"""Committed entries into the state machine, in slices that leave the loop to others (RF12, RF14)."""
+"""Apply committed entries to the state machine, yielding to the event loop between slices (RF12, RF14)."""
 
 from __future__ import annotations
 
@@ -144,8 +144,8 @@ def broken_promise(index: int, error: Exception) -> FlyqError:
     if isinstance(error, NodeMustEnd):
         return error
     failure = FlyqError(
-        f"the state machine or a subscriber raised {type(error).__name__} at index {index}: {error}; this is a defect "
-        "of FlyQ; the broker stops before its state can differ from what was agreed; please report it"
+        f"the state machine or a subscriber raised {type(error).__name__} at index {index}: {error}; the broker is "
+        "stopping to keep its metadata consistent; this is a bug in FlyQ, please report it"
     )
     failure.__cause__ = error
     return failure

@@ -1,4 +1,4 @@
-"""What a node knows of its disk: is there room, and is it fast enough for the timeouts (RF13, RF16)?"""
+"""Check that the Raft disk has free space and is fast enough for the election timeout (RF13, RF16)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class DiskWatch:
             asyncio.get_running_loop().call_soon(self._forget_room)
         if self._room < size:
             self._room = None  # who asks again wants a new answer
-            raise StorageFull(f"the disk of {self._folder} is full: nothing was done; free some space and try again")
+            raise StorageFull(f"the disk of {self._folder} is full: nothing was changed; free some space and try again")
         self._room -= size
 
     def check_snapshot(self, size: int, unwritten: int) -> None:
@@ -51,15 +51,15 @@ class DiskWatch:
         free = self._free()
         if free < size + unwritten + RAFT_DISK_MARGIN:
             raise StorageFull(
-                f"the disk of {self._folder} has {format_size(free)} free, too little for a snapshot that needs "
-                f"{format_size(size)} of its own; nothing was done: free some space and try again"
+                f"the disk of {self._folder} has {format_size(free)} free, but a snapshot needs {format_size(size)}; "
+                "nothing was changed; free some space and try again"
             )
 
     def _free(self) -> int:
         try:
             return self._fs.disk_usage(self._folder).free
         except OSError as error:
-            raise StorageFailed(f"{self._folder}: {error.strerror or error}; nothing was done") from error
+            raise StorageFailed(f"{self._folder}: {error.strerror or error}; nothing was changed") from error
 
     def _forget_room(self) -> None:
         self._room = None
@@ -102,8 +102,8 @@ class DiskWatch:
             return
         self._logged = now
         _log.warning(
-            "the disk of %s took %d ms to make a write durable, the election timeout is %d ms and should be %d times "
-            "as long: leaders may be lost for no reason; use a faster disk or longer timeouts",
+            "syncing %s took %d ms; the election timeout (%d ms) should be %d times the sync time to avoid needless "
+            "elections; use a faster disk or longer timeouts",
             self._folder,
             seconds * 1000,
             self._election_ms,

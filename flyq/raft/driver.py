@@ -1,8 +1,7 @@
-"""Turns: the machine hears what happened, the shell does what it asks for (RF1).
+"""Run the Raft machine on the event loop: each turn delivers events and executes the outputs (RF1).
 
-All of it runs on the broker's loop, woken by messages, proposals, completions and a timer of 20 ms. Several wake-ups
-of one pass of the loop make one turn, so that what came together is written, sent and applied together. Whatever
-raises in a turn is the end of the node, told once (RF2).
+Messages, proposals, completed writes and a 20 ms timer trigger turns. Triggers in one loop iteration share a turn,
+which batches writing, sending and applying. An exception in a turn stops the node and is reported once (RF2).
 """
 
 from __future__ import annotations
@@ -166,8 +165,8 @@ class Driver:
         self.worst_stall = max(self.worst_stall, late)
         _log.log(
             logging.WARNING if self.engine.machine.others else logging.DEBUG,  # harmless to a sole voter
-            "the event loop stood still for %d ms: consensus could not answer; something holds the loop, or the "
-            "machine was suspended or is overloaded",
+            "the event loop stalled for %d ms and Raft could not respond; the loop was blocked, or the host was "
+            "suspended or overloaded",
             late * 1000,
             extra={"fields": {"event": "raft_loop_late", "total": self.stalls}},
         )
@@ -226,7 +225,7 @@ class Driver:
             self.leader_changes += 1
             _log.log(
                 logging.INFO if self.engine.machine.others else logging.DEBUG,
-                "node %d leads consensus in term %d",
+                "node %d is the Raft leader in term %d",
                 leadership.leader,
                 leadership.term,
                 extra={"fields": {"event": "raft_leader", "leader": leadership.leader, "term": leadership.term}},
@@ -247,7 +246,7 @@ class Driver:
             if future.done():
                 continue
             if done.refused and seq == done.seq:
-                _refuse(future, "the disk has no room for a snapshot; nothing was written")
+                _refuse(future, "not enough disk space for a snapshot; nothing was written")
             else:
                 future.set_result(None)
 
@@ -256,14 +255,14 @@ class Driver:
         hears now that there is none."""
         self.waits_for_room = True
         for future in self._saves.values():
-            _refuse(future, "the disk is full; the snapshot waits behind what must be written before it")
+            _refuse(future, "the disk is full; the snapshot is queued behind earlier writes")
 
     def save_snapshot(self, body: bytes) -> asyncio.Future[None] | None:
         """Make `body`, the state after what is applied, a snapshot. None: there is one of that index, or newer.
         `StorageFull` comes out of the future."""
         if self.waits_for_room:
             refused: asyncio.Future[None] = self._loop.create_future()
-            _refuse(refused, "the disk is full and other writes wait for room; no snapshot was begun")
+            _refuse(refused, "the disk is full and other writes are waiting for space; no snapshot was started")
             return refused
         before = set(self._saves)
         self.handle(SnapshotTaken(self._applier.index, body))
@@ -323,8 +322,8 @@ def _broken(error: Exception) -> FlyqError:
     if isinstance(error, FlyqError):
         return error
     failure = FlyqError(
-        f"consensus met {type(error).__name__}: {error}; this is a defect of FlyQ; the broker stops before its state "
-        "can differ from what was agreed; please report it"
+        f"Raft failed with {type(error).__name__}: {error}; the broker is stopping to keep its metadata consistent; "
+        "this is a bug in FlyQ, please report it"
     )
     failure.__cause__ = error
     return failure

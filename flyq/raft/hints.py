@@ -1,10 +1,9 @@
-"""The hints file (RF4): lower bounds of the commit index, so that a journal that lost its end is noticed.
+"""The hints file: lower bounds on the commit index, used to detect a truncated journal (RF4).
 
     file = hint*        hint = "\\xf1HNT" commit:u64 crc:u32      (CRC-32C over cluster id and the first 12 bytes)
 
-Hints are appended after the journal's fdatasync and not synced themselves: what a power cut takes from them or tears
-costs nothing but some of the check, so bad hints are skipped, and a full disk goes without new ones. Each is at most
-what was durable when it was written.
+Hints are appended after the journal's fdatasync, so they never exceed the durable index. Losing one only weakens the
+check: hints are not synced, corrupt ones are skipped, and none are written while the disk is full.
 """
 
 from __future__ import annotations

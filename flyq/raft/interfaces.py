@@ -1,7 +1,6 @@
-"""The consensus seam: what the broker asks of Raft, and what Raft asks of the state that it replicates.
+"""The interfaces between the broker, Raft and the replicated state machine.
 
-Nothing here knows of files, networks or metadata. One conformance suite checks it on a standalone node and on
-a group of three.
+One conformance suite tests them on a standalone node and on a three-node cluster.
 """
 
 from __future__ import annotations

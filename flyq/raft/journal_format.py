@@ -1,17 +1,16 @@
-"""The journal's bytes (RF3): a file header, then groups; a group is a header and the records of one fdatasync.
+"""The journal format (RF3). A group holds the records of one fdatasync.
 
-All integers are big-endian, all checksums CRC-32C.
+Integers are big-endian and checksums are CRC-32C.
 
     file   = header group*
     header = "FLYQJRNL" version:u16 cluster_size:u16 base_index:u64 base_term:u64 salt:8 cluster_id crc:u32
     group  = "\\xf1GRP" durable:u64 crc:u32 record*
     record = "\\xf1REC" kind:u8 size:u32 index:u64 term:u64 crc:u32 command
 
-`base` is the entry before the first record (what a snapshot covers, or 0). `durable` is the index that was on the
-disk before the group was written, so a good group header vouches for all before it: damage there is never a torn
-tail. A group's checksum covers the salt, the header's position in the file and its first 12 bytes; a record's covers
-the salt, its first 25 bytes and the command. The salt is random and known to the disk only: no command's bytes can
-pass for a group, nor can a block of an older journal.
+`base` is the entry before the first record (the snapshot index, or 0). `durable` is the last index on disk before the
+group was written, so corruption before a valid group header is never a torn write. A group's checksum covers the salt,
+the header's file position and its first 12 bytes. A record's covers the salt, its first 25 bytes and the command. The
+salt is random and never sent, so neither command bytes nor blocks of an older journal can be mistaken for a group.
 """
 
 from __future__ import annotations
@@ -110,21 +109,21 @@ def encode_group(salt: bytes, position: int, durable: int, entries: Iterable[Ent
 def decode_header(data: bytes, path: str) -> JournalHeader:
     """The header of the journal `data`, read from `path`. Raises `CorruptState`."""
     if len(data) < _HEADER.size:
-        raise CorruptState(f"{path} is damaged: a journal's header needs {_HEADER.size} bytes; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: it is shorter than the {_HEADER.size}-byte journal header; {RESTORE}")
     magic, version, size, base_index, base_term, salt = _HEADER.unpack_from(data)
     if magic != MAGIC:
         raise CorruptState(f"{path} is not a FlyQ journal, or its first bytes are damaged; {RESTORE}")
     end = _HEADER.size + size
     if size > MAX_CLUSTER_ID or len(data) < end + _CRC.size or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: its header fails its checksum; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE}")
     if version != VERSION:
         raise CorruptState(
-            f"{path} has format version {version}, this FlyQ reads {VERSION}; start the version that wrote it"
+            f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
         )
     try:
         cluster = data[_HEADER.size : end].decode()
     except UnicodeDecodeError:
-        raise CorruptState(f"{path} is damaged: the cluster ID in its header is no text; {RESTORE}") from None
+        raise CorruptState(f"{path} is damaged: the cluster ID in its header is not valid text; {RESTORE}") from None
     return JournalHeader(cluster, base_index, base_term, salt)
 
 
@@ -141,9 +140,7 @@ def scan(data: bytes, path: str) -> Scan:
         durable = _group_at(data, at, header.salt)
         if durable is not None:
             if durable != index:
-                raise CorruptState(
-                    f"{path} has a hole: at byte {at} index {durable} should be there, {index} is; {RESTORE}"
-                )
+                raise CorruptState(f"{path} has a gap at byte {at}: expected index {durable}, found {index}; {RESTORE}")
             grouped = True
             at += GROUP_SIZE
             continue
@@ -152,8 +149,8 @@ def scan(data: bytes, path: str) -> Scan:
             break
         if entry.index != index + 1 or entry.term < term:
             raise CorruptState(
-                f"{path} has a hole: at byte {at} stands index {entry.index} of term {entry.term} "
-                f"behind index {index} of term {term}; {RESTORE}"
+                f"{path} has a gap at byte {at}: index {entry.index} of term {entry.term} follows index {index} of "
+                f"term {term}; {RESTORE}"
             )
         entries.append(entry)
         positions.append(at)
@@ -172,8 +169,8 @@ def _refuse_damage_before_a_group(data: bytes, at: int, index: int, salt: bytes,
         durable = _group_at(data, later, salt)
         if durable is not None:
             raise CorruptState(
-                f"{path} is damaged at byte {at}, behind index {index}; what stood there was on the disk and confirmed "
-                f"(up to index {durable}), so nothing is cut; {RESTORE}"
+                f"{path} is damaged at byte {at}, after index {index}; it was not truncated because entries up to "
+                f"index {durable} were durable; {RESTORE}"
             )
         later = data.find(_GROUP_TAG, later + 1)
 

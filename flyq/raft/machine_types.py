@@ -1,5 +1,8 @@
-"""What goes into the Raft machine and what comes out. Times are microseconds of one monotonic clock that counts
-suspend; indexes count from 1; a node id is a number in `RaftConfig.voters`."""
+"""Inputs and outputs of the Raft machine.
+
+Times are microseconds of a monotonic clock that includes suspend. Indexes start at 1. Node ids are those in
+`RaftConfig.voters`.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     def validate(self) -> RaftConfig:
         """Itself. Raises `ConfigError` naming what does not fit."""
         if len(set(self.voters)) != len(self.voters) or self.node_id not in self.voters:
-            raise ConfigError(f"voters must be distinct and hold node {self.node_id}, not {self.voters}")
+            raise ConfigError(f"voters must be distinct and include node {self.node_id}; got {self.voters}")
         if not 0 < 3 * self.heartbeat_ms <= self.election_min_ms < self.election_max_ms:
             raise ConfigError(
                 f"heartbeat {self.heartbeat_ms} ms must be at most a third of the election timeout, "
@@ -79,7 +82,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
                 f"{self.fallback_ms} ms must hold"
             )
         if self.max_command_bytes > self.batch_bytes or self.batch_bytes > self.window_bytes:
-            raise ConfigError("a command must fit a batch, and a batch the window")
+            raise ConfigError("the size limits must satisfy command <= batch <= window")
         return self
 
 

@@ -1,12 +1,12 @@
-"""What nodes say to each other, as structs and as bytes.
+"""Raft messages and their wire format.
 
     message = head_size:u16 head payload                      head  = strict CBOR array [type, field, ...]
     payload = entries of an append, bytes of a snapshot       entry = term:u64 kind:u8 size:u32 command
 
-Big-endian. A few MiB of CBOR can cost a hundred times as much to parse, so a head is small, and what is large is never
-CBOR. Every message carries its sender's `term` (RF6). Times are the leader's own clock in microseconds and come back as
-they were sent (RF10). A message of more than MAX_RAFT_MESSAGE bytes is refused before it is parsed; whatever the
-bytes are, `decode` returns a message whose fields are in range or raises `MalformedFrame`.
+Integers are big-endian. Large CBOR values can be a hundred times as expensive to parse, so bulk data goes in the
+payload. Every message carries its sender's `term` (RF6). Times are microseconds on the leader's clock and are echoed
+unchanged (RF10). Messages above MAX_RAFT_MESSAGE bytes are rejected before parsing. For any input, `decode` returns a
+message with valid fields or raises `MalformedFrame`.
 """
 
 from __future__ import annotations
@@ -226,14 +226,14 @@ def _joined(number: int, fields: list[Any], *payload: bytes) -> bytes:
 def decode(data: Buffer) -> Message:
     """The message in `data`. Raises `MalformedFrame`, whatever is wrong with it."""
     if len(data) > MAX_RAFT_MESSAGE:
-        raise MalformedFrame(f"a Raft message has at most {MAX_RAFT_MESSAGE} bytes, this one has {len(data)}")
+        raise MalformedFrame(f"a Raft message has {len(data)} bytes; at most {MAX_RAFT_MESSAGE} are allowed")
     head, payload = _parted(memoryview(data))
     try:
         value = cbor.decode(head, max_depth=2)
     except MalformedCbor as error:
         raise MalformedFrame(f"not a Raft message: {error.message}") from None
     if not isinstance(value, list) or not value or type(value[0]) is not int or value[0] not in _TYPES:
-        raise MalformedFrame("not a Raft message: no known type stands in front")
+        raise MalformedFrame("not a Raft message: unknown type")
     kind = _TYPES[value[0]]
     fields = value[1:]
     if kind is SnapshotChunk:
@@ -241,7 +241,7 @@ def decode(data: Buffer) -> Message:
     try:
         message = msgspec.convert(fields, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
-        raise MalformedFrame(f"a Raft message of type {kind.__name__.lstrip('_')}: {error}") from None
+        raise MalformedFrame(f"invalid Raft message of type {kind.__name__.lstrip('_')}: {error}") from None
     if isinstance(message, _WireAppend):
         return _append(message, payload)
     if payload:
@@ -252,11 +252,13 @@ def decode(data: Buffer) -> Message:
 def _parted(data: memoryview) -> tuple[memoryview, memoryview]:
     """Head and payload."""
     if len(data) < _HEAD_SIZE.size:
-        raise MalformedFrame("a Raft message starts with the size of its head")
+        raise MalformedFrame("a Raft message is too short to contain its head size")
     size = int(_HEAD_SIZE.unpack_from(data)[0])
     end = _HEAD_SIZE.size + size
     if size > MAX_HEAD or end > len(data):
-        raise MalformedFrame(f"a Raft message of {len(data)} bytes has a head of {size}; {MAX_HEAD} are allowed")
+        raise MalformedFrame(
+            f"a Raft message of {len(data)} bytes declares a head of {size} bytes; the limit is {MAX_HEAD}"
+        )
     return data[_HEAD_SIZE.size : end], data[end:]
 
 
@@ -271,17 +273,17 @@ def _append(wire: _WireAppend, payload: memoryview) -> Append:
         entry_term, kind, size = _ENTRY.unpack_from(payload, at)
         at = start + size
         if size > MAX_COMMAND_BYTES or at > len(payload):
-            raise MalformedFrame(f"an append whose entry {index} has {size} bytes, {len(payload) - start} follow")
+            raise MalformedFrame(f"entry {index} of an append declares {size} bytes, but {len(payload) - start} follow")
         if kind not in KINDS or not term <= entry_term <= wire.term:
-            raise MalformedFrame(f"an append of term {wire.term}: entry {index} has kind {kind}, term {entry_term}")
+            raise MalformedFrame(
+                f"invalid append in term {wire.term}: entry {index} has kind {kind}, term {entry_term}"
+            )
         term = entry_term
         entries.append(Entry(index, entry_term, kind, bytes(payload[start:at])))
     if at != len(payload):
         raise MalformedFrame(f"{len(payload) - at} bytes follow the entries of an append")
     if wire.last_index < wire.prev_index + wire.count:
-        raise MalformedFrame(
-            f"an append reaches beyond the log that it says it is from, which ends at {wire.last_index}"
-        )
+        raise MalformedFrame(f"an append extends beyond the sender's last index {wire.last_index}")
     return Append(
         wire.term, wire.prev_index, wire.prev_term, wire.commit, wire.last_index, wire.sent_at, tuple(entries)
     )

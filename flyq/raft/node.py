@@ -1,4 +1,4 @@
-"""One node of a cluster: the Raft machine embedded in PySyncObj, its writer thread, transport and state machine."""
+"""A Raft cluster node: connects the Raft machine, writer thread, transport and replicated state machine."""
 
 from __future__ import annotations
 
@@ -160,8 +160,8 @@ class ClusterNode:
         boot = await writer.call(store.load_member)
         if boot.loss_accepted:
             _log.warning(
-                "an operator accepts that node %d becomes a full member without the brokers that do not answer: "
-                "changes of the metadata that were acknowledged may be lost",
+                "an operator forced node %d to become a voter without the unreachable brokers; acknowledged metadata "
+                "changes may be lost",
                 self.node_id,
                 extra={"fields": {"event": "raft_loss_accepted"}},
             )
@@ -285,7 +285,7 @@ class ClusterNode:
         """See `Consensus.propose`."""
         self._check_open()
         if len(command) > MAX_COMMAND_BYTES:
-            raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(command)}")
+            raise InvalidRequest(f"the command has {len(command)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
         return await self._submit(KIND_COMMAND, command)
 
     async def barrier(self) -> int:
@@ -314,7 +314,7 @@ class ClusterNode:
         if self._failure is not None:
             raise type(self._failure)(self._failure.message, dict(self._failure.details))
         if self._stopped is not None:
-            raise BrokerShuttingDown("the broker is stopping; nothing was done")
+            raise BrokerShuttingDown("the broker is stopping; nothing was changed")
         if self._driver is None or not self._open:
             raise NotReady("the broker is still loading its metadata; retry shortly")
         return self._driver
@@ -359,14 +359,14 @@ class ClusterNode:
         self._give_up(OutcomeUnknown(f"{error.message}; it is not known whether the command took effect"))
         if not self._started:
             return  # `start` raises it
-        _log.critical("consensus cannot go on: %s", error.message)
+        _log.critical("Raft stopped after a fatal error: %s", error.message)
         if self._closing is None:
             self._closing = asyncio.get_running_loop().create_task(self._transport.stop())
         try:
             self._report(error)
         except Exception as raised:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "the failure callback of consensus raised", "exception": raised}
+                {"message": "the Raft failure callback raised an exception", "exception": raised}
             )
 
     def _give_up(self, error: OutcomeUnknown) -> None:

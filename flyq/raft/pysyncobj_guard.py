@@ -1,7 +1,6 @@
-"""Is the installed PySyncObj the one whose insides FlyQ extends (R1, RF17)?
+"""Verify that the installed PySyncObj is the exact version whose internals FlyQ extends (R1, RF17).
 
-Nothing of the library is imported or run here: its files are read and compared with a digest before anything else may
-import it.
+Its files are checked against a digest before any of its code is imported.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ VERSION = "0.3.17"
 DIGEST = "610ea1af6d5e7f9936e96327ac949bbf000553da093d6b36e6e3cf40b7c616e9"
 """SHA-256 over name and source of every module, in order of the names."""
 
-_ADVICE = f"install {LIBRARY}=={VERSION} in an environment of its own, unchanged, and start again"
+_ADVICE = f"install an unmodified {LIBRARY}=={VERSION} in a dedicated environment and restart"
 
 
 def library_version() -> str | None:
@@ -47,13 +46,11 @@ def check_library() -> None:
     if version is None:
         raise UnsupportedLibrary(f"{LIBRARY} is not installed; {_ADVICE}")
     if version != VERSION:
-        raise UnsupportedLibrary(
-            f"{LIBRARY} is {version}, FlyQ extends the insides of {VERSION} and works with no other; {_ADVICE}"
-        )
+        raise UnsupportedLibrary(f"{LIBRARY} is version {version}, but FlyQ requires exactly {VERSION}; {_ADVICE}")
     digest = library_digest()
     if digest != DIGEST:
         raise UnsupportedLibrary(
-            f"{LIBRARY} says that it is {VERSION}, but its files were changed (digest {digest[:16]}, expected "
+            f"{LIBRARY} reports version {VERSION}, but its files were changed (digest {digest[:16]}, expected "
             f"{DIGEST[:16]}); {_ADVICE}"
         )
 
@@ -75,7 +72,7 @@ def defer_encryption() -> None:
 def _sources() -> dict[str, bytes]:
     package = importlib.util.find_spec(LIBRARY)
     if package is None or package.submodule_search_locations is None:
-        raise UnsupportedLibrary(f"{LIBRARY} cannot be found where Python looks for modules; {_ADVICE}")
+        raise UnsupportedLibrary(f"{LIBRARY} cannot be found on the Python module path; {_ADVICE}")
     found = {"__init__": _source(package.loader, package.origin)}
     for module in pkgutil.iter_modules(package.submodule_search_locations):
         spec = module.module_finder.find_spec(module.name, None)
@@ -85,5 +82,5 @@ def _sources() -> dict[str, bytes]:
 
 def _source(loader: object, origin: str | None) -> bytes:
     if not isinstance(loader, SourceFileLoader) or origin is None:
-        raise UnsupportedLibrary(f"{LIBRARY} has a module that is no source file ({origin}); {_ADVICE}")
+        raise UnsupportedLibrary(f"{LIBRARY} has a module that is not a source file ({origin}); {_ADVICE}")
     return loader.get_data(origin)

@@ -1,4 +1,4 @@
-"""Who waits for what: proposals of this node on their way through Raft (RF13). Each is answered exactly once."""
+"""Track this node's in-flight proposals and complete each exactly once (RF13)."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from flyq.raft.machine_types import Outcome, Result
 
 _REFUSALS: dict[Result, Callable[[Outcome], FlyqError]] = {
     Result.NOT_LEADER: lambda outcome: not_leader(outcome.leader),
-    Result.TOO_LARGE: lambda outcome: InvalidRequest("the command is larger than a command may be"),
-    Result.BUSY: lambda outcome: BrokerBusy("too many commands wait to be agreed; try again"),
+    Result.TOO_LARGE: lambda outcome: InvalidRequest("the command exceeds the size limit"),
+    Result.BUSY: lambda outcome: BrokerBusy("too many metadata commands are pending; try again"),
     Result.UNKNOWN: lambda outcome: OutcomeUnknown(
-        "leadership was lost, or time ran out, before the command was confirmed; read the state again"
+        "leadership was lost or the request timed out before the command was confirmed; read the state again"
     ),
 }
 
@@ -25,8 +25,8 @@ _REFUSALS: dict[Result, Callable[[Outcome], FlyqError]] = {
 def not_leader(leader: int | None) -> NotLeader:
     """The refusal of a node that does not lead; details name who does, when that is known."""
     if leader is None:
-        return NotLeader("no broker leads the cluster's metadata at the moment; nothing was done")
-    return NotLeader(f"broker {leader} leads the cluster's metadata; nothing was done", {"leader": leader})
+        return NotLeader("no controller is elected; nothing was changed")
+    return NotLeader(f"broker {leader} is the controller; nothing was changed", {"leader": leader})
 
 
 class TicketTable:
@@ -53,8 +53,8 @@ class TicketTable:
         cost = len(command) + PROPOSAL_OVERHEAD
         if self._bytes + cost > self._max_bytes:
             raise BrokerBusy(
-                f"{len(self._open)} commands wait to be agreed, {self._bytes} bytes of {self._max_bytes} that may; "
-                "try again"
+                f"too many metadata commands are pending ({len(self._open)} commands, {self._bytes} of "
+                f"{self._max_bytes} bytes); try again"
             )
         self._last += 1
         self._bytes += cost
@@ -83,7 +83,7 @@ class TicketTable:
         for committed in [at for at in self._committed if at <= index]:
             self._refuse(
                 self._committed.pop(committed),
-                OutcomeUnknown("the command took effect, its result was replaced by a snapshot; read the state again"),
+                OutcomeUnknown("the command took effect, but a snapshot replaced its result; read the state again"),
             )
 
     def give_up(self, error: FlyqError) -> None:

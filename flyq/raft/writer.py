@@ -1,9 +1,8 @@
-"""The one thread that does the blocking work of a node (RF1): the machine's steps, in order.
+"""The thread that executes a Raft node's blocking steps in order (RF1).
 
-Appends that wait together become one group and share an fdatasync, across hints of the commit index too, of which the
-newest is left (RF1b). A disk that is full is no failed write: the step waits for room, which the machine sees as a
-writer that stands still (RF1c); only the node's own snapshot is given up. Any other error is the end of the node:
-nothing more is written, nothing is retried (RF2). Completions reach the loop by `call_soon_threadsafe`.
+Queued appends share one fdatasync, and only the newest commit hint among them is written (RF1b). On a full disk a step
+waits for space, which the machine sees as a stalled writer (RF1c); only a local snapshot is abandoned. Any other error
+stops the node without a retry or further writes (RF2).
 """
 
 from __future__ import annotations
@@ -177,7 +176,7 @@ class ClusterWriter:
                     self._tell(self._on_full)
                 now = self._clock.monotonic()
                 if now >= warn_at and not self._no_waiting.is_set():
-                    _log.warning("consensus waits for room on the disk: %s", refusal.message)
+                    _log.warning("Raft is waiting for disk space: %s", refusal.message)
                     warn_at = now + ROOM_WARNING_SECONDS
                 if self._no_waiting.wait(ROOM_RETRY_SECONDS):
                     self._failure = refusal  # nothing behind it may be written
@@ -205,7 +204,7 @@ class ClusterWriter:
 def _named(error: BaseException) -> FlyqError:
     if isinstance(error, FlyqError):
         return error
-    failure = StorageFailed(f"the writer of consensus met {type(error).__name__}: {error}")
+    failure = StorageFailed(f"the Raft writer failed with {type(error).__name__}: {error}")
     failure.__cause__ = error
     return failure
 

@@ -1,1 +1,1 @@
-"""Partitions as a broker serves them: leader role, high watermark, acknowledgements (REPLICATION 4)."""
+"""Partition replicas: leadership, replication, high watermarks and acknowledgements."""

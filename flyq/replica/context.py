@@ -1,4 +1,4 @@
-"""What all partitions of a broker share."""
+"""Resources shared by all partitions of a broker."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class ReplicaContext:
         try:
             self._loop.call_soon_threadsafe(function, *args)
         except RuntimeError:
-            _log.debug("the loop is closed, %s is dropped", function)
+            _log.debug("the event loop is closed; dropping %s", function)
 
     def on_fatal(self, error: FlyqError) -> None:
         """S3: the first failure ends the broker with its reason."""

@@ -1,4 +1,4 @@
-"""Which partitions this broker serves, why it does not serve others, and waiting for either to change."""
+"""Look up the partitions that this broker serves, explain why others are unavailable, and wait for changes."""
 
 from __future__ import annotations
 
@@ -61,20 +61,24 @@ class PartitionDirectory:
             raise BrokerShuttingDown
         topic = self.image.topic_by_id(partition_id.topic_id)
         if topic is None:
-            raise UnknownTopicId(f"there is no topic of id {partition_id.topic_id}: refresh metadata")
+            raise UnknownTopicId(f"topic id {partition_id.topic_id} does not exist; refresh metadata")
         state = self.image.partition(partition_id)
         if state is None:
             raise UnknownPartition(
-                f"topic {topic.name} has the partitions 0 to {len(topic.partitions) - 1}, not {partition_id.partition}"
+                f"topic {topic.name} has partitions 0 to {len(topic.partitions) - 1}, not {partition_id.partition}"
             )
         name = f"{topic.name}-{partition_id.partition}"
         if state.leader not in (None, self._broker_id):
             details: dict[str, Any] = {"leader": state.leader, "leader_epoch": state.leader_epoch}
-            raise NotLeader(f"broker {self._broker_id} does not lead {name}, broker {state.leader} does", details)
+            raise NotLeader(
+                f"broker {self._broker_id} is not the leader of {name}; the leader is broker {state.leader}", details
+            )
         if partition_id in self.offline:
             raise PartitionOffline(f"{name} is offline: {self.offline[partition_id].message}")
         if partition is not None and partition.replica.damage is not None:
-            raise PartitionOffline(f"{name} is offline: the copy here is damaged: {partition.replica.damage.message}")
+            raise PartitionOffline(
+                f"{name} is offline: the local replica is damaged: {partition.replica.damage.message}"
+            )
         if state.leader is None:
             raise PartitionOffline(f"{name} is offline: {why_leaderless(self.image, state)}")
         raise PartitionOffline(f"{name} is being opened: retry shortly")
@@ -92,7 +96,7 @@ class PartitionDirectory:
         def done() -> bool:
             return all(self._is_serving(partition_id) for partition_id in wanted)
 
-        await self._wait_for(done, timeout, "the partitions are created, but not all served yet")
+        await self._wait_for(done, timeout, "the partitions were created, but are not all online yet")
 
     def _is_serving(self, partition_id: PartitionId) -> bool:
         """Raises why it is offline."""
@@ -109,7 +113,7 @@ class PartitionDirectory:
     async def wait_until_gone(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
         """Return when none is served any more. Raises `RequestTimedOut`."""
         wanted = set(partition_ids)
-        await self._wait_for(lambda: wanted.isdisjoint(self.online), timeout, "the topic is not wholly removed yet")
+        await self._wait_for(lambda: wanted.isdisjoint(self.online), timeout, "the topic is still being deleted")
 
     async def _wait_for(self, done: Callable[[], bool], timeout: float, message: str) -> None:
         try:

@@ -1,10 +1,8 @@
-"""What a broker says durably before the disk's failure ends it (S3), so that its next life is believed no further than
-its disk deserves.
+"""On a fatal disk error, mark replicas with unflushed data so that recovery does not trust them (S3).
 
-After a failed flush the page cache may show records that will never reach the disk, and a later flush then succeeds
-without them. The process that comes next, under the same boot, would read them, count them as flushed, and join the ISR
-with them. So a copy with anything unflushed is told as damaged, to be set aside and fetched anew; the only copy of a
-partition is told as lossy instead: it is all there is.
+After a failed flush, the page cache may hold records that never reach the disk, even if a later flush succeeds. A
+process restarted without a reboot would count them as flushed and join the ISR. Such replicas are marked damaged, to be
+set aside and replicated again. A partition's only replica is marked lossy instead.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ def _say(doubtful: Collection[PartitionId], alone: Container[PartitionId], marks
         marks.mark_damaged([partition for partition in doubtful if partition not in alone])
         marks.mark_lossy(doubtful)
     except EngineError as error:
-        _log.error("what the failed disk may have lost could not be written down: %s", error.message)
+        _log.error("cannot mark replicas with unflushed data after the disk failure: %s", error.message)
 
 
 def flush_rest(logs: Iterable[Log]) -> StorageFailed | None:

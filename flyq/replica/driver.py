@@ -1,7 +1,7 @@
-"""Drives the replication machines of one broker: sockets, threads and time around the `ReplicationEngine`.
+"""Connect the `ReplicationEngine` to the network, worker threads and the clock, on the event loop.
 
-Owner: the event loop. After each input its answers and steps are carried out at once; frames wait for the end of the
-loop's pass, so that pushes and acks that come together share one (L3). Nothing here decides.
+Responses and steps are dispatched after each input. Frames are sent at the end of the loop iteration, so that
+concurrent pushes and acknowledgements share one (L3).
 """
 
 from __future__ import annotations
@@ -214,7 +214,7 @@ class ReplicationDriver:
             if self._peers is not None:
                 self._peers.send_frame(peer, frame)
         except FrameTooLarge as error:
-            _log.error("broker %d is not sent %d pushes: %s", peer, len(frame.pushes), error.message)
+            _log.error("cannot send to broker %d; dropping %d pushes: %s", peer, len(frame.pushes), error.message)
 
     def _or_end(self, part: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """Do a part of the work that nobody waits for. Left half done it would miss steps and heartbeats for good: then
@@ -226,7 +226,7 @@ class ReplicationDriver:
                 return  # the logs may be closed
             if not isinstance(error, FlyqError):
                 _log.exception("replication")
-                error = FlyqError(f"replication met {type(error).__name__}: {error}")
+                error = FlyqError(f"replication failed with {type(error).__name__}: {error}")
             self._context.on_fatal(error)
 
     # -- time ---------------------------------------------------------------------------------------------

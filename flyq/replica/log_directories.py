@@ -1,8 +1,6 @@
-"""Folders of partitions come and go as metadata says: work for the disk, one change after the other, tried again where
-there was no room.
+"""Create and remove partition directories as the metadata changes, retrying when the disk was full.
 
-A topic that is created, deleted and created again never meets itself: the caller makes changes in the order of the
-metadata.
+Changes are batched where possible and run in metadata order, so a recreated topic never sees its old directories.
 """
 
 from __future__ import annotations
@@ -168,9 +166,11 @@ class LogDirectories:
             self._context.on_fatal(error)
             return error
         except FlyqError as error:
-            _log.error("the damaged copy of partition %s cannot be served: %s", partition, error.message)
+            _log.error("the damaged replica of partition %s cannot be served: %s", partition, error.message)
             return error
-        _log.warning("partition %s is served up to offset %d, where its damage began", partition, log.log_end_offset)
+        _log.warning(
+            "partition %s was recovered up to offset %d, where the damage begins", partition, log.log_end_offset
+        )
         return log
 
     async def set_aside(self, partition: PartitionId) -> bool:
@@ -181,7 +181,9 @@ class LogDirectories:
             _log.warning("partition %s cannot be set aside yet: %s", partition, self._failed(error).message)
             return False
         self._context.damaged_copies += 1
-        _log.warning("the damaged copy of partition %s lies in %s; it is fetched anew", partition, moved_to)
+        _log.warning(
+            "the damaged replica of partition %s was moved to %s and will be replicated again", partition, moved_to
+        )
         return True
 
 
@@ -226,6 +228,6 @@ class DirectoryChangeQueue:
         except StorageFailed as error:
             self._on_fatal(error)
         except FlyqError as error:
-            _log.error("a change of metadata could not be carried out: %s", error.message)
+            _log.error("cannot apply a metadata change: %s", error.message)
         except Exception:  # a bug must not stop the changes that come after
-            _log.exception("a change of metadata could not be carried out")
+            _log.exception("cannot apply a metadata change")

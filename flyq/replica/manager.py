@@ -1,8 +1,7 @@
-"""The partitions of this broker, kept in step with metadata.
+"""Keep this broker's partitions consistent with the metadata.
 
-Changes of metadata reach the replication machines at once, in order; what they mean for folders is carried out by one
-task, in the same order. What cannot be served (damaged, no room to create it) is `offline` with its reason, and tried
-again while that can help.
+The replication engine receives metadata changes immediately; one task makes the directory changes in the same order. A
+partition that cannot be served is listed in `offline` with its error, and retried if the cause can clear.
 """
 
 from __future__ import annotations
@@ -359,7 +358,7 @@ class PartitionManager:
                 await self._changes.all_done()
                 await self.directory.until(lambda: all(p.replica.configured for p in self.directory.online.values()))
         except TimeoutError:
-            raise RequestTimedOut("the change is accepted, but not carried out everywhere yet") from None
+            raise RequestTimedOut("the change was accepted, but is not fully applied yet") from None
 
     async def _carry_out(self, delta: Delta) -> None:
         vanished = [placed.partition.id for placed in delta.vanished]
@@ -429,7 +428,7 @@ class PartitionManager:
             async with asyncio.timeout(timeout):
                 await self.directory.until(lambda: all(r.state.leader != self._broker_id for r in mine))
         except TimeoutError:
-            _log.warning("some partitions are still led here: nobody else could take them over")
+            _log.warning("this broker still leads some partitions: no other replica could take over")
 
     async def stop(self, clean: bool) -> None:
         """B4: stop serving, flush, close all logs. Raises `StorageFailed`; then the stop counts as a crash."""
@@ -444,7 +443,7 @@ class PartitionManager:
         self.directory.online.clear()
         try:
             if self.shell is not None:
-                await self.shell.stop(BrokerShuttingDown("the broker stops; whether the write lasts is not known"))
+                await self.shell.stop(BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown"))
             await self.context.run(self.context.flusher.close)
             failure = self.context.flusher.failure
             if clean and failure is None:

@@ -1,4 +1,4 @@
-"""What is observed of replication for metrics: changes of in-sync replicas, and when the disk has an append."""
+"""Track ISR changes and flush latency for metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What opening the logs found, told to an operator and to those who ask for a partition (B1, S4)."""
+"""Turn the results of log recovery into log messages and offline-partition errors (B1, S4)."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId])
     has lost (S3, S5)."""
     offline: dict[PartitionId, FlyqError] = {
         partition: PartitionOffline(
-            f"the copy of {wanted[partition][0]}-{partition.partition} here was damaged, or its disk failed, when the "
-            "broker ran before: it is fetched anew from another broker; if there is none, "
-            "`flyq admin partitions recover` serves what is whole of it"
+            f"the local replica of {wanted[partition][0]}-{partition.partition} was damaged, or its disk failed, in an"
+            " earlier run; it will be replicated from another broker; if there is none, run `flyq admin partitions "
+            "recover` to serve its intact records"
         )
         for partition in told
         if partition in report.logs and partition in wanted
@@ -30,8 +30,8 @@ def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId])
     for partition in report.missing:
         if partition in wanted:
             offline[partition] = PartitionOffline(
-                f"the directory of {wanted[partition][0]}-{partition.partition} is gone, or was moved to set-aside/ or "
-                "quarantine/: see docs/runbook.md#offline"
+                f"the directory of {wanted[partition][0]}-{partition.partition} is missing, or was moved to set-aside/"
+                " or quarantine/: see docs/runbook.md#offline"
             )
     return offline
 
@@ -41,7 +41,7 @@ def tell(report: OpenReport) -> None:
     for partition, error in report.damaged.items():
         _log.error("partition %s is damaged: %s", partition, error.message)
     for found in report.foreign:
-        _log.error("%s is not adopted: %s; it lies in %s now", found.folder, found.reason, found.moved_to)
+        _log.error("%s was not loaded: %s; moved to %s", found.folder, found.reason, found.moved_to)
     _tell_cuts(report.logs)
     for note in report.notes:
         _log.warning("%s", note)
@@ -51,12 +51,12 @@ def _tell_cuts(logs: Mapping[PartitionId, Log]) -> None:
     for log in logs.values():
         if log.report.cut_bytes:
             _log.warning(
-                "%s: %d bytes behind offset %d were cut: %s%s",
+                "%s: truncated %d bytes after offset %d: %s%s",
                 log.folder,
                 log.report.cut_bytes,
                 log.log_end_offset,
                 log.report.cut_reason,
-                f"; whole batches among them are kept in {log.report.cut_kept}" if log.report.cut_kept else "",
+                f"; the intact batches are kept in {log.report.cut_kept}" if log.report.cut_kept else "",
             )
 
 
@@ -65,6 +65,6 @@ def damage_of(log: Log) -> str:
     if not log.report.cut_kept:
         return ""
     return (
-        f"whole batches behind a bad one ({log.report.cut_reason}) were cut at the start; they are kept in "
+        f"intact batches after a corrupt one ({log.report.cut_reason}) were truncated at startup; they are kept in "
         f"{log.report.cut_kept}"
     )

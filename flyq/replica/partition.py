@@ -1,5 +1,6 @@
-"""A partition as requests see it: appends and acknowledgements by its leader machine, reads below the high watermark,
-upkeep of the log. One owner: everything here runs on the event loop; workers do what may wait for the disk.
+"""A partition as used by requests: appends, reads below the high watermark, and log maintenance.
+
+All methods run on the event loop and hand blocking disk work to worker threads.
 """
 
 from __future__ import annotations
@@ -335,9 +336,12 @@ class Partition:
             details: dict[str, Any] = {"leader_epoch": own, "leader": self.replica.state.leader}
             if leader_epoch < own:
                 raise FencedLeaderEpoch(
-                    f"the request knows leader epoch {leader_epoch}, the partition is at {own}", details
+                    f"request leader epoch {leader_epoch} is older than the partition's epoch {own}; refresh metadata",
+                    details,
                 )
-            raise NotReady(f"the request knows leader epoch {leader_epoch}, this broker only {own}", details)
+            raise NotReady(
+                f"request leader epoch {leader_epoch} is newer than this broker's epoch {own}; retry", details
+            )
 
     def met_damage(self, error: CorruptLog) -> None:
         """A read met damage (S5). An only copy goes on serving what can be read: it can be had nowhere else."""

@@ -49,7 +49,10 @@ def reconcile(
         elif reason := _mismatch(identity, log, image, broker_id):
             result.quarantine[partition] = reason
         elif log is not None and state is not None and log.leader_epochs.latest > state.leader_epoch:
-            reason = f"its log has leader epoch {log.leader_epochs.latest}, but the metadata only {state.leader_epoch}"
+            reason = (
+                f"its log has leader epoch {log.leader_epochs.latest}, but the metadata has only reached "
+                f"{state.leader_epoch}"
+            )
             # Replication could truncate such a log. A single replica only has to wait for a higher epoch.
             (result.quarantine if len(state.replicas) > 1 else result.offline)[partition] = reason
     return result

@@ -1,7 +1,6 @@
-"""Carries out the machines' steps on real logs: each partition's in their order, in worker threads; flushes by the
-flusher, which gathers those of many logs.
+"""Schedule replication steps from the event loop onto workers, in order per partition. The flusher batches flushes.
 
-Owner: the event loop. A flush that was asked for before a log was put aside says nothing of the log after it.
+A flush requested before a log was set aside does not apply to its replacement.
 """
 
 from __future__ import annotations
@@ -104,10 +103,10 @@ class StepRunner:
             self._context.segments_deleted(result)
         if isinstance(step, MarkDamaged):
             self._context.damaged_copies += 1
-            _log.error("the copy of partition %s is damaged; another replica is to take over", partition)
+            _log.error("the replica of partition %s is damaged; another replica must take over", partition)
         if isinstance(step, SetAside):
             self._forget_flush(partition)
-            _log.warning("the copy of partition %s was set aside; it is fetched anew", partition)
+            _log.warning("the replica of partition %s was set aside and will be replicated again", partition)
         if not isinstance(result, LogClosed):  # then the partition was removed, and nobody asks
             self._done(partition, step, result)
         self._next(partition)
@@ -149,8 +148,8 @@ class StepRunner:
 
 def _defect(partition: PartitionId, step: Step, error: BaseException) -> StorageFailed:
     failure = StorageFailed(
-        f"{type(step).__name__} of partition {partition} met {type(error).__name__}: {error}; what the log holds now "
-        "is not known"
+        f"{type(step).__name__} of partition {partition} failed with {type(error).__name__}: {error}; the state of the"
+        " log is unknown"
     )
     failure.__cause__ = error
     return failure

@@ -1,4 +1,4 @@
-"""Doing what the machines ask for: one step on a real log. Blocks; call it in a worker, per partition in order."""
+"""Execute one replication step on a log. Calls block and must run in a worker, in order per partition."""
 
 from __future__ import annotations
 

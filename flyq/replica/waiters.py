@@ -1,4 +1,4 @@
-"""Long polls: who waits for an offset to become readable, and may leave."""
+"""Cancellable long polls that wait for an offset to become readable."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a broker may ask of the metadata, as bytes of strict CBOR: a map with the command's name under `type`.
+"""Metadata commands, encoded as strict CBOR maps with the command name under `type`.
 
-Every length and number is bounded here, before a handler sees it; what depends on the state is judged by the handler.
-Unknown commands and unknown fields are refused: a broker must not half understand what it agrees to (M9).
+Decoding bounds every length and number; handlers do the checks that depend on state. Unknown commands and fields are
+rejected, so that a broker never applies a command that it only partly understands (M9).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from flyq.model.limits import (
 
 MAX_BROKER_ID = 2**31 - 1
 MAX_PRODUCER_EPOCH = 32_767
-"""It is an i16 in the batch header (DESIGN 4)."""
+"""It is an i16 in the batch header."""
 MAX_PRODUCER_IDS_PER_BLOCK = 100_000
 MAX_PARTITIONS_PER_COMMAND = 5_000
 """Bounds the work of one command; longer lists travel in several."""
@@ -243,14 +243,14 @@ def encode_command(command: Command) -> bytes:
     """The command's bytes. Raises `InvalidRequest` when they are more than a command may have."""
     data = cbor.encode(msgspec.to_builtins(command, builtin_types=(bytes,)))
     if len(data) > MAX_COMMAND_BYTES:
-        raise InvalidRequest(f"the command has {len(data)} bytes, at most {MAX_COMMAND_BYTES} are allowed")
+        raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
     return data
 
 
 def decode_command(data: bytes) -> Command:
     """The command in `data`. Raises `MalformedCbor` or `InvalidRequest`."""
     if len(data) > MAX_COMMAND_BYTES:
-        raise InvalidRequest(f"a command has at most {MAX_COMMAND_BYTES} bytes, this one has {len(data)}")
+        raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
     value = cbor.decode(data)
     try:
         return msgspec.convert({"command": value}, _Wrapped).command

@@ -1,4 +1,4 @@
-"""Bounded types that fields of commands are made of."""
+"""Bounded types for command fields."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a broker may ask of consumer groups (O1, O4), as commands of the metadata.
+"""Metadata commands for consumer groups (O1, O4).
 
-Those of a coordinator name its leader epoch and are applied only while it is current. Group, member and instance ids
-are bytes of any kind. Parts of commits are arrays, not maps: they travel by the thousand.
+A coordinator's command applies only while its leader epoch is current. Group, member and instance ids are arbitrary
+bytes. Commit entries are encoded as arrays because a command can hold thousands.
 """
 
 from __future__ import annotations

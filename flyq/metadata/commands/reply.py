@@ -1,4 +1,4 @@
-"""What the proposer of a command is told."""
+"""The result of a metadata command, returned to its proposer."""
 
 from __future__ import annotations
 

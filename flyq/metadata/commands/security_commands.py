@@ -1,7 +1,6 @@
-"""What a broker may ask about users, tokens, rules and quotas, as commands of the metadata.
+"""Metadata commands for users, tokens, ACLs and quotas. They require feature level 2 (M9).
 
-No command holds a password or a token: passwords come as what SCRAM keeps of them, tokens as a hash. They need feature
-level 2 (M9): an older broker would not understand them.
+Commands carry SCRAM verifiers and token hashes, never passwords or tokens.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Commands about brokers: register (M1), fence and unfence (M2), feature level (M9). Pure, as `controller` says."""
+"""Handlers for broker registration (M1), fencing (M2) and the feature level (M9)."""
 
 from __future__ import annotations
 
@@ -46,17 +46,20 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
 def _check_registration(image: MetadataImage, command: RegisterBroker, known: BrokerState | None) -> None:
     if known is not None and command.incarnation <= known.incarnation:
         raise MetadataConflict(
-            f"broker {command.broker_id} has reached incarnation {known.incarnation}, {command.incarnation} is too low",
+            f"broker {command.broker_id} is registered with incarnation {known.incarnation}; incarnation "
+            f"{command.incarnation} is stale",
             {"incarnation": known.incarnation},
         )
     if known is None and len(image.brokers) >= MAX_BROKERS:
-        raise InvalidRequest(f"a cluster has at most {MAX_BROKERS} brokers; broker {command.broker_id} is one too many")
+        raise InvalidRequest(
+            f"cannot register broker {command.broker_id}: a cluster can have at most {MAX_BROKERS} brokers"
+        )
     if command.rack is not None and not (command.rack.isascii() and command.rack.isprintable()):
-        raise InvalidRequest("a rack's name holds printable ASCII characters only")
+        raise InvalidRequest("a rack name must contain only printable ASCII characters")
     if command.level < image.feature_level:
         raise InvalidRequest(
-            f"broker {command.broker_id} speaks feature level {command.level}, the cluster is at "
-            f"{image.feature_level}: start a newer FlyQ there"
+            f"broker {command.broker_id} supports feature level {command.level}, but the cluster is at level "
+            f"{image.feature_level}; upgrade the broker"
         )
 
 
@@ -146,18 +149,18 @@ def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel
     if command.level == image.feature_level:
         return (), Reply({"level": command.level})
     if command.level < image.feature_level:
-        raise InvalidRequest(f"the feature level is {image.feature_level} and never goes back to {command.level}")
+        raise InvalidRequest(f"the feature level cannot be lowered from {image.feature_level} to {command.level}")
     behind = sorted(broker.broker_id for broker in image.brokers.values() if broker.level < command.level)
     if behind or not image.brokers:
-        raise InvalidRequest(f"brokers {behind} do not speak feature level {command.level}; upgrade them first")
+        raise InvalidRequest(f"brokers {behind} do not support feature level {command.level}; upgrade them first")
     return (FeatureLevelSet(command.level),), Reply({"level": command.level})
 
 
 def _in_life(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerState:
     broker = image.brokers.get(broker_id)
     if broker is None or broker.incarnation != incarnation:
-        found = "is not registered" if broker is None else f"lives its incarnation {broker.incarnation}"
-        raise MetadataConflict(f"broker {broker_id} {found}, not {incarnation}")
+        found = "is not registered" if broker is None else f"has incarnation {broker.incarnation}"
+        raise MetadataConflict(f"broker {broker_id} {found}; the request has incarnation {incarnation}")
     return broker
 
 

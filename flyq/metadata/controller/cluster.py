@@ -1,4 +1,4 @@
-"""Commands about producer ids (M6) and cluster-wide configurations (M5). Pure, as `controller` says."""
+"""Handlers for producer ids (M6) and cluster-wide configuration (M5)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def allocate_producer_ids(image: MetadataImage, index: int, command: AllocatePro
     """M6: a block of ids that nobody ever had."""
     first = image.producers.next_id
     if first + command.count > MAX_ID:
-        raise InvalidRequest("all producer ids are used up")
+        raise InvalidRequest("producer ids are exhausted")
     after = ProducerIds(first + command.count, image.producers.epochs)
     return (ProducerIdsChanged(after),), Reply({"first": first, "count": command.count})
 
@@ -36,7 +36,7 @@ def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerE
     repeated question from two producers that share an id, and a skipped epoch harms nobody."""
     producers = image.producers
     if command.producer_id >= producers.next_id:
-        raise InvalidRequest(f"producer id {command.producer_id} was never given out")
+        raise InvalidRequest(f"producer id {command.producer_id} was never allocated")
     epoch = next_epoch(producers, command.producer_id, command.epoch)
     if epoch is None:
         fresh = producers.next_id

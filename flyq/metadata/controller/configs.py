@@ -1,4 +1,4 @@
-"""Configurations inside the state machine: checked, canonical, changed by compare-and-set."""
+"""Validate, normalize and compare-and-set topic configuration."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def altered_configs(
     added = checked_configs(command.set)
     for key in command.remove:
         if key not in present and key not in TOPIC_CONFIG_KEYS:
-            raise InvalidConfig(f"there is no topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
+            raise InvalidConfig(f"unknown topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
     if both := sorted(set(added) & set(command.remove)):
         raise InvalidConfig(f"{both[0]} cannot be set and removed by one command")
     return {key: value for key, value in present.items() if key not in command.remove} | added
@@ -30,5 +30,5 @@ def checked_configs(configs: Mapping[str, str]) -> dict[str, str]:
     """Canonical and sorted. Raises `InvalidConfig`."""
     for key, value in configs.items():
         if not (value.isascii() and value.isprintable()):
-            raise InvalidConfig(f"{key[:100]}: a value holds printable ASCII characters only")
+            raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")
     return dict(sorted(canonical_config(configs).items()))

@@ -1,7 +1,7 @@
-"""Decides what a command does: image and command in, records and reply out. Pure and total; changes nothing.
+"""Turn a command into records and a reply, without side effects.
 
-Everything depends only on the image, the index and the command (R6): no clock, no randomness, and no rule of Python's
-or Unicode's that may differ between two brokers' versions, so texts that reach the state are ASCII.
+Every handler depends only on the image, the index and the command (R6). It must not use a clock, randomness, or
+behaviour that varies between Python or Unicode versions, so stored text is ASCII.
 """
 
 from __future__ import annotations

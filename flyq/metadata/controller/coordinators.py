@@ -1,7 +1,7 @@
-"""Who coordinates each partition of `__consumer_offsets` (O5). Pure, as `controller` says.
+"""Elect the coordinator of each `__consumer_offsets` partition (O5).
 
-It is kept while it is not fenced; else the first broker that is not, in the order p, p + 1 ... around the ring of all
-brokers. Every change raises the leader epoch, and so does a new life of the coordinator's broker.
+A coordinator stays until it is fenced. Partition p then goes to the first unfenced broker at position p, p + 1, ... in
+the ring of brokers. A new coordinator, or a new incarnation of it, increments the leader epoch.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
     if groups is not None:
         return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})
     if not set(image.brokers) - image.fenced:
-        raise NotEnoughBrokers("no broker is live that could coordinate groups")
+        raise NotEnoughBrokers("no live broker is available to coordinate groups")
     partitions = tuple(
         OffsetsPartition(number, elected(number, image.brokers, image.fenced), 1)
         for number in range(command.partitions)

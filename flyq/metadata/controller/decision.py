@@ -1,4 +1,4 @@
-"""What handlers decide with: the shape of a decision, and M0 in the words of an image."""
+"""The result type and partition helpers shared by command handlers."""
 
 from __future__ import annotations
 

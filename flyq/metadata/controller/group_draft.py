@@ -1,4 +1,4 @@
-"""Groups while one command is judged: what it has changed so far, over the image that stays as it is."""
+"""The pending group changes of one command, layered over the immutable image."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ class PartitionDraft:
         """Raises `GroupFull` when all groups of the partition would cost too much."""
         if more > 0 and self._before.size + self.grown + more > MAX_OFFSETS_PARTITION_BYTES:
             raise GroupFull(
-                f"the groups of partition {self._before.number} of __consumer_offsets have as much state as they may: "
-                f"{MAX_OFFSETS_PARTITION_BYTES} bytes; delete groups that are not used any more"
+                f"the group state in __consumer_offsets partition {self._before.number} has reached the limit of "
+                f"{MAX_OFFSETS_PARTITION_BYTES} bytes; delete unused groups"
             )
 
     def record(self, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:

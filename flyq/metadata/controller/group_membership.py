@@ -1,4 +1,4 @@
-"""Commands about a group's members and configuration (O4). Pure, as `controller` says."""
+"""Handlers for group membership and configuration (O4)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from flyq.model.names import group_text
 def groups_of(image: MetadataImage) -> GroupsImage:
     """Raises `NotReady` when there are none yet."""
     if image.groups is None:
-        raise NotReady("groups are not set up yet: __consumer_offsets is to be created first")
+        raise NotReady("consumer groups are not initialized yet: __consumer_offsets does not exist")
     return image.groups
 
 
@@ -56,7 +56,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     assigned = _inherited(group, command.instance, index)
     most = number_of(group.configs, MAX_MEMBERS)
     if group.member_count >= most:
-        raise GroupFull(f"the group has at most {most} members")
+        raise GroupFull(f"the group is full: at most {most} members are allowed")
     if began and command.assignor:
         group.configs = {**group.configs, **checked_group_configs({ASSIGNOR: command.assignor})}
     topics = _shared_topics(group, tuple(sorted(set(command.topics))))
@@ -83,7 +83,7 @@ def _inherited(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[Pa
         return {}
     if not holder.away:
         raise UnreleasedInstance(
-            f"instance {group_text(instance):.100} is member {holder.member_id.hex()}, which has not left",
+            f"instance id {group_text(instance):.100} is in use by member {holder.member_id.hex()}",
             {"member": holder.member_id.hex()},
         )
     group.remove_member(holder, 0)
@@ -115,7 +115,7 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
         if owner is not None and owner != command.member:
             raise MetadataConflict(f"partition {key[0]}/{key[1]} is still assigned to member {owner.hex()}")
         if key in assigned:
-            raise InvalidRequest(f"partition {key[0]}/{key[1]} is named twice")
+            raise InvalidRequest(f"partition {key[0]}/{key[1]} is listed twice")
         assigned[key] = member.assigned.get(key, index)
     topics = member.topics if command.topics is None else _shared_topics(group, tuple(sorted(set(command.topics))))
     group.set_member(msgspec.structs.replace(member, epoch=index, assigned=assigned, topics=topics))
@@ -132,7 +132,7 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
     if not command.away:
         group.remove_member(member, command.time_ms)
     elif member.instance is None:
-        raise InvalidRequest(f"member {command.member.hex()} is not static and cannot come back")
+        raise InvalidRequest(f"member {command.member.hex()} is not a static member and cannot leave temporarily")
     elif not member.away:
         group.set_member(msgspec.structs.replace(member, away=True))
     return draft.record(), Reply({"members": group.member_count})
@@ -143,7 +143,7 @@ def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     if group.before is None:
-        raise UnknownGroup(f"there is no group {group_text(command.group):.300}")
+        raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
     present = group.configs
     for key, value in (command.expected or {}).items():
         if present.get(key) != value:

@@ -1,4 +1,4 @@
-"""Commands about committed offsets (O1, O4): each is one compare-and-set register. Pure, as `controller` says."""
+"""Handlers for committed offsets, each of which is a compare-and-set register (O1, O4)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def commit_offsets(image: MetadataImage, index: int, command: CommitOffsets) -> 
     """O1. The reply tells for each commit and partition `[code, index of the entry that is there now]`."""
     groups = groups_of(image)
     if sum(len(commit.offsets) for commit in command.commits) > MAX_COMMIT_ENTRIES:
-        raise InvalidRequest(f"a command commits at most {MAX_COMMIT_ENTRIES} offsets")
+        raise InvalidRequest(f"a command can commit at most {MAX_COMMIT_ENTRIES} offsets")
     drafts: dict[int, PartitionDraft] = {}
     results = []
     for commit in command.commits:
@@ -147,7 +147,7 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
         return
     if code := _missing(image, key):
         kind = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
-        raise kind(f"there is no partition {key[0]}/{key[1]}")
+        raise kind(f"partition {key[0]}/{key[1]} does not exist")
     group.write(
         key,
         OffsetEntry(reset.offset, reset.leader_epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset),
@@ -169,7 +169,7 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = _without_members(draft, command.group)
     if group.before is None:
-        raise UnknownGroup(f"there is no group {group_text(command.group):.300}")
+        raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
     for name in group.before.deleted_topics:
         group.set_deleted_topic(name, None)
     keys = group.all_keys()
@@ -183,7 +183,9 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
     offset's age counts from its commit, or from when its group emptied, whichever came later."""
     groups = groups_of(image)
     if command.partition >= len(groups.partitions):
-        raise InvalidRequest(f"__consumer_offsets has {len(groups.partitions)} partitions, none is {command.partition}")
+        raise InvalidRequest(
+            f"__consumer_offsets has {len(groups.partitions)} partitions; partition {command.partition} does not exist"
+        )
     partition = groups.partitions[command.partition]
     draft = coordinated(partition, command.leader_epoch, index)
     expired = 0

@@ -1,4 +1,4 @@
-"""What creating, growing and deleting a topic does to the groups that consume it.
+"""Update consumer groups when a topic is created, expanded or deleted.
 
 A new partition gets a start offset of 0 in the command that creates it, so no record can be written before it.
 """

@@ -1,4 +1,4 @@
-"""M0: what becomes of a partition when its in-sync set changes. The only place that elects a leader."""
+"""Apply an ISR change to a partition and elect its leader (M0). No other module elects leaders."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""Commands about the leadership of partitions: ISR (M3), resign and drop (M4), unclean recovery (M5), preferred leader
-(M8). Lists travel in one command, each entry judged alone (M2). Pure, as `controller` says."""
+"""Handlers for ISR changes (M3), resignation and replica removal (M4), unclean recovery (M5) and preferred leader
+election (M8). Each entry of a batched command is validated independently (M2).
+"""
 
 from __future__ import annotations
 
@@ -81,7 +82,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
     see when its proposal was applied (S5)."""
     broker = image.brokers.get(command.broker_id)
     if broker is None or broker.incarnation != command.incarnation:
-        raise MetadataConflict(f"broker {command.broker_id} does not live incarnation {command.incarnation}")
+        raise MetadataConflict(f"broker {command.broker_id} is not registered with incarnation {command.incarnation}")
 
     def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         if command.broker_id not in partition.replicas or partition.leader_epoch != named.leader_epoch:
@@ -123,12 +124,12 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
     """M5: audited by being a command. Compare-and-set on everything that the operator saw."""
     partition = image.partition(PartitionId(command.topic_id, command.partition))
     if partition is None:
-        raise UnknownTopicId(f"there is no partition {command.topic_id}/{command.partition}")
+        raise UnknownTopicId(f"partition {command.topic_id}/{command.partition} does not exist")
     broker = image.brokers.get(command.broker_id)
     if partition.leader is not None:
-        raise MetadataConflict(f"broker {partition.leader} leads the partition: nothing is to be recovered")
+        raise MetadataConflict(f"the partition does not need recovery: broker {partition.leader} is its leader")
     if (partition.leader_epoch, partition.partition_epoch) != (command.leader_epoch, command.partition_epoch):
-        raise MetadataConflict("the partition has changed since it was looked at; look again")
+        raise MetadataConflict("the partition has changed since it was described; describe it again")
     if command.broker_id not in partition.replicas:
         raise NotEnoughReplicas(f"broker {command.broker_id} has no replica of the partition")
     if broker is None or broker.fenced or broker.incarnation != command.incarnation:

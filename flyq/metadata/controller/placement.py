@@ -1,4 +1,4 @@
-"""Where replicas go (M7): a pure function of the brokers and of how many partitions there are."""
+"""Deterministic replica placement, based on the brokers and the partition count (M7)."""
 
 from __future__ import annotations
 

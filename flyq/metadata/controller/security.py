@@ -1,7 +1,7 @@
-"""What commands about users, tokens, rules and quotas do. Pure, as `controller` says.
+"""Handlers for users, tokens, ACLs and quotas.
 
-Invariant: while security is on there is a super user, who exists and whom nothing keeps from changing rules. What would
-end that is refused, since nobody could undo it.
+Invariant: while security is enabled, a super user exists who can change ACLs. A command that would remove the last one
+is rejected, because it could not be undone.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -
     """See the command."""
     view = _view(image)
     if command.first and view.index:
-        raise MetadataConflict("users and rules were set up before; log in with them")
+        raise MetadataConflict("security is already initialized; authenticate as an existing user")
     changed: dict[str, Any] = {"enabled": command.enabled, "secret": view.secret or command.secret}
     if command.super_user is not None:
         name = check_user_name(command.super_user)
@@ -74,7 +74,7 @@ def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decisi
     view = _view(image)
     name = check_user_name(command.name)
     if view.user(name) is not None:
-        raise UserExists(f"there is a user {name}")
+        raise UserExists(f"user {name} already exists")
     _check_room(view.users, MAX_USERS, "users")
     user = User(name, _credential(command.scram), command.time_ms, index)
     return _changed(view, index, users={**view.users, name: user})
@@ -107,7 +107,7 @@ def create_token(image: MetadataImage, index: int, command: CreateToken) -> Deci
     view = _view(image)
     principal = user_principal(_user(view, command.user).name)
     if view.token(command.token_id) is not None:
-        raise MetadataConflict(f"there is a token {command.token_id}; make another id")
+        raise MetadataConflict(f"token {command.token_id} already exists; use another id")
     oldest = command.time_ms - EXPIRED_FOR_MS
     tokens = {key: token for key, token in view.tokens.items() if not 0 < token.expires_ms < oldest}
     _check_room(tokens, MAX_TOKENS, "tokens")
@@ -149,7 +149,7 @@ def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision
     kept = tuple(acl for acl in view.acls if acl not in unwanted) if unwanted else view.acls
     acls = _with(kept, map(_acl, command.add))
     if len(acls) > MAX_ACLS:
-        raise InvalidRequest(f"a cluster has at most {MAX_ACLS} rules; prefixes and * say the same with fewer")
+        raise InvalidRequest(f"a cluster can have at most {MAX_ACLS} ACLs; combine them with prefixes or *")
     reply = {"added": len(acls) - len(kept), "removed": len(view.acls) - len(kept)}
     return _changed(view, index, reply, acls=acls) if acls != view.acls else ((), Reply(reply))
 
@@ -176,7 +176,9 @@ def alter_quota(image: MetadataImage, index: int, command: AlterQuota) -> Decisi
 def _view(image: MetadataImage) -> SecurityView:
     """What is set now. Raises `InvalidRequest` while an older broker may have to follow (M9)."""
     if image.feature_level < SECURITY_LEVEL:
-        raise InvalidRequest(f"users and rules need feature level {SECURITY_LEVEL}, not {image.feature_level}")
+        raise InvalidRequest(
+            f"users and ACLs require feature level {SECURITY_LEVEL}, but the cluster is at level {image.feature_level}"
+        )
     return image.security
 
 
@@ -187,8 +189,7 @@ def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = N
     after = msgspec.structs.replace(view, index=index, **changed)
     if after.enabled and not super_users(after):
         raise InvalidRequest(
-            "nobody would be left who may do everything, and nobody could change that; first allow another user "
-            "all on all *"
+            "this change would remove the last super user; first allow another user all operations on all resources"
         )
     return (SecurityChanged(after),), Reply(dict(reply or {}))
 
@@ -229,20 +230,20 @@ def _without(items: Mapping[str, Any], key: str) -> dict[str, Any]:
 
 def _check_room(items: Mapping[str, object], most: int, what: str) -> None:
     if len(items) >= most:
-        raise InvalidRequest(f"a cluster has at most {most} {what}; delete some first")
+        raise InvalidRequest(f"a cluster can have at most {most} {what}; delete some first")
 
 
 def _user(view: SecurityView, name: str) -> User:
     user = view.user(name)
     if user is None:
-        raise UnknownUser(f"there is no user {name[:100]!r}")
+        raise UnknownUser(f"user {name[:100]!r} does not exist")
     return user
 
 
 def _token(view: SecurityView, token_id: str) -> Token:
     token = view.token(token_id)
     if token is None:
-        raise UnknownToken(f"there is no token {token_id}")
+        raise UnknownToken(f"token {token_id} does not exist")
     return token
 
 

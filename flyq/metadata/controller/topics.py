@@ -1,4 +1,4 @@
-"""Commands about topics (M7, and M5 for min.insync.replicas). Pure, as `controller` says."""
+"""Handlers for topic commands (M7, and M5 for min.insync.replicas)."""
 
 from __future__ import annotations
 
@@ -33,16 +33,19 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     """M7: topic_id := index; fails if the name lives."""
     name = check_topic_name(command.name)
     if is_internal(name):
-        raise InternalTopic(f"topic names that start with two underscores are FlyQ's own: {name!r}")
+        raise InternalTopic(f"topic names that start with two underscores are reserved for internal topics: {name!r}")
     if (living := image.topic(name)) is not None:
-        raise TopicExists(f"topic {name!r} exists already", {"topic_id": living.topic_id})
+        raise TopicExists(f"topic {name!r} already exists", {"topic_id": living.topic_id})
     if not 1 <= command.partitions <= MAX_PARTITIONS_PER_TOPIC:
-        raise InvalidPartitions(f"a topic has 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {command.partitions}")
+        raise InvalidPartitions(
+            f"a topic must have 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {command.partitions}"
+        )
     _check_cluster_room(image, command.partitions)
     brokers = len(image.brokers)
     if not 1 <= command.replication_factor <= brokers:
         raise InvalidReplicationFactor(
-            f"the replication factor must be from 1 to {brokers} (brokers there are), not {command.replication_factor}"
+            f"the replication factor must be from 1 to {brokers} (the number of brokers), not "
+            f"{command.replication_factor}"
         )
     configs = MappingProxyType(checked_configs(command.configs))
     shell = TopicState(name, index, configs, (), command.time_ms)
@@ -83,8 +86,8 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
         )
     if not count < command.count_total <= MAX_PARTITIONS_PER_TOPIC:
         raise InvalidPartitions(
-            f"topic {topic.name!r} has {count} partitions and can grow to {MAX_PARTITIONS_PER_TOPIC}; "
-            f"{command.count_total} cannot be used"
+            f"topic {topic.name!r} has {count} partitions; the new count must be higher and at most "
+            f"{MAX_PARTITIONS_PER_TOPIC}, not {command.count_total}"
         )
     _check_cluster_room(image, command.count_total - count)
     brokers = list(image.brokers.values())
@@ -104,7 +107,7 @@ def _new_partitions(
     for number, replicas in enumerate(placed, first):
         unfenced = [broker for broker in replicas if broker not in fenced]
         if not unfenced:
-            raise NotEnoughBrokers(f"no broker of {list(replicas)} is live; partition {number} would have no leader")
+            raise NotEnoughBrokers(f"none of brokers {list(replicas)} is live; partition {number} would have no leader")
         blank = PartitionState(topic.topic_id, number, replicas, replicas, (), None, 0, 0)
         made.append(apply_isr_change(blank, unfenced, min_insync=min_insync_of(configs, len(replicas)), fenced=fenced))
     return tuple(made)
@@ -113,21 +116,22 @@ def _new_partitions(
 def _living(image: MetadataImage, topic_id: int) -> TopicState:
     topic = image.topic_by_id(topic_id)
     if image.groups is not None and image.groups.topic_id == topic_id:
-        raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is FlyQ's own and cannot be changed")
+        raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be changed")
     if topic is None:
-        raise UnknownTopicId(f"there is no topic of id {topic_id}; it was deleted, or made again under its name")
+        raise UnknownTopicId(f"topic id {topic_id} does not exist; the topic was deleted or recreated")
     return topic
 
 
 def _changeable(image: MetadataImage, topic_id: int) -> TopicState:
     topic = _living(image, topic_id)
     if is_internal(topic.name):
-        raise InternalTopic(f"topic {topic.name!r} is FlyQ's own and cannot be changed")
+        raise InternalTopic(f"topic {topic.name!r} is internal and cannot be changed")
     return topic
 
 
 def _check_cluster_room(image: MetadataImage, more: int) -> None:
     if image.partition_count + more > MAX_PARTITIONS_PER_CLUSTER:
         raise InvalidPartitions(
-            f"the cluster has {image.partition_count} partitions, {more} more would exceed {MAX_PARTITIONS_PER_CLUSTER}"
+            f"the cluster has {image.partition_count} partitions; {more} more would exceed the limit of "
+            f"{MAX_PARTITIONS_PER_CLUSTER}"
         )

@@ -1,4 +1,4 @@
-"""What a broker has to act on when metadata changes: the difference of two images, cheap when the records say where."""
+"""The partition and group changes between two images. Records, when available, narrow the comparison."""
 
 from __future__ import annotations
 

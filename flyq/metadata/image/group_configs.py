@@ -1,4 +1,4 @@
-"""Configurations of one group: names, bounds, canonical form."""
+"""Group configuration keys, their bounds and their canonical form."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
     for key, value in configs.items():
         if key == ASSIGNOR:
             if not _NAME.match(value):
-                raise InvalidConfig(f"{value[:100]!r} cannot be the name of an assignor")
+                raise InvalidConfig(f"invalid assignor name {value[:100]!r}")
             checked[key] = value
             continue
         if key not in NUMBERS:
-            raise InvalidConfig(f"there is no group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
+            raise InvalidConfig(f"unknown group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
         _, least, most = NUMBERS[key]
         if not _NUMBER.match(value) or not least <= int(value) <= most:
-            raise InvalidConfig(f"{key} is a number from {least} to {most}, not {value[:100]!r}")
+            raise InvalidConfig(f"{key} must be a number from {least} to {most}, not {value[:100]!r}")
         checked[key] = str(int(value))
     return checked
 

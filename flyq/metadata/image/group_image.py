@@ -1,6 +1,6 @@
-"""Consumer groups and their offsets as immutable values (O1-O5); a change shares what it does not touch.
+"""Immutable consumer group and offset state, with structural sharing between versions (O1-O5).
 
-Groups live in partitions of `__consumer_offsets`, each with a coordinator and a log whose offsets are counted here.
+Each group belongs to a `__consumer_offsets` partition, whose coordinator and log offsets are tracked here.
 """
 
 from __future__ import annotations

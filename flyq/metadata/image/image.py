@@ -1,6 +1,6 @@
-"""The cluster's metadata as one immutable value. Only `replay` makes a new one; everything else reads.
+"""The cluster metadata as one immutable value. Only `replay` derives a new image.
 
-A new image shares what did not change: a change costs one copy of a dictionary of topics, never of the partitions.
+Images share unchanged parts: a change copies the topic dictionary, but not the partitions.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class BrokerState(msgspec.Struct, frozen=True):
 
 
 class PartitionState(msgspec.Struct, frozen=True):
-    """One partition (TP of REPLICATION 0). `leader` is in `isr` or None; `isr` and `elr` share no member (I11)."""
+    """One partition. `leader` is in `isr` or None; `isr` and `elr` share no member (I11)."""
 
     topic_id: int
     partition: int
@@ -185,7 +185,7 @@ class MetadataImage:
         return {**self.configs, **topic.configs}
 
     def min_insync(self, topic: TopicState) -> int:
-        """M of REPLICATION: replicas that acks=all needs, at most the replication factor."""
+        """The number of in-sync replicas that acks=all needs, at most the replication factor."""
         return min_insync_of(self.effective_configs(topic), topic.replication_factor)
 
     def with_broker(self, index: int, broker: BrokerState) -> MetadataImage:

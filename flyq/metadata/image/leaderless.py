@@ -1,4 +1,4 @@
-"""Why nobody leads a partition, in words for people: one sentence for errors, health and metadata."""
+"""Explain why a partition has no leader, for errors, health reports and metadata responses."""
 
 from __future__ import annotations
 
@@ -10,13 +10,11 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
     """Who could lead and does not (M0 elects nobody else), or what recovery would cost (M5)."""
     complete = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
-    nothing = "it has no leader, nothing can be read or written: "
+    nothing = "it has no leader and cannot be read or written: "
     if complete:
         waits = " and ".join(state_of(image, broker) for broker in complete)
         who = "it" if len(complete) == 1 else "one of them"
-        return (
-            f"{nothing}{waits}; when {who} returns the partition has a leader again and no acknowledged record is lost"
-        )
+        return f"{nothing}{waits}; when {who} returns, a leader is elected and no acknowledged record is lost"
     live = unfenced(image, state.replicas)
     gone = [broker for broker in state.replicas if broker not in live]
     parts = ["no replica is known to hold every acknowledged record"]
@@ -25,8 +23,8 @@ def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
     if live:
         has = "has" if len(live) == 1 else "have"
         parts.append(
-            f"what {_brokers(live)} still {has} can be accepted, at the loss of what is missing there "
-            "(flyq admin partitions recover)"
+            f"to continue with the records that {_brokers(live)} still {has} and lose the rest, run `flyq admin "
+            "partitions recover`"
         )
     return nothing + "; ".join(parts)
 
@@ -40,7 +38,7 @@ def state_of(image: MetadataImage, broker: int) -> str:
     """A broker in words."""
     if broker not in image.brokers:
         return f"broker {broker} is not registered"
-    return f"broker {broker} is fenced (not heard of)" if broker in image.fenced else f"broker {broker} is live"
+    return f"broker {broker} is fenced (no heartbeat)" if broker in image.fenced else f"broker {broker} is live"
 
 
 def _brokers(ids: Collection[int]) -> str:

@@ -1,8 +1,6 @@
-"""A map that never changes: a changed one shares what is not touched, so that a commit among 100,000 offsets copies
-some dozens of them.
+"""An immutable map with structural sharing: updating one of 100,000 entries copies a few dozen.
 
-Keys are spread by hash over small dictionaries; their number follows that of the keys. Iteration order says nothing:
-who needs one sorts.
+Keys are hashed into small dictionaries, whose number grows with the map. Iteration order is undefined.
 """
 
 from __future__ import annotations

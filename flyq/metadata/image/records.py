@@ -1,6 +1,7 @@
-"""What changes the image: the outcome of a command, decided. They carry results, never intentions, so that `replay`
-has nothing to decide. They live in memory only: what is durable is the command, from which every broker computes
-the same records."""
+"""Metadata records: the results of a command, which `replay` applies without further decisions.
+
+Records exist only in memory. The command is what is stored, and every broker derives the same records from it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The only place that changes metadata: image and record in, image out. Decides nothing and refuses nothing."""
+"""Apply records to an image, without validation. All metadata changes go through this module."""
 
 from __future__ import annotations
 

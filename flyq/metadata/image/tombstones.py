@@ -1,6 +1,6 @@
-"""Committed offsets that were taken away, as long as a reader of the log may have to be told (O5).
+"""Tombstones of deleted committed offsets, retained for readers of the offsets log (O5).
 
-In log order, in chunks that are shared when more follow or the oldest go.
+They are kept in log order, in chunks that successive images share.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Groups inside a metadata snapshot (O5): arrays, sorted by id, so that equal states give equal bytes.
+"""The groups section of a metadata snapshot (O5). Arrays are sorted by id, so the encoding is deterministic.
 
 groups    = [topic_id, [partition ...]]
 partition = [coordinator or null, leader_epoch, next_offset, [[leader_epoch, first offset] ...], [group ...],
@@ -137,7 +137,7 @@ def groups_from(row: GroupsRow) -> GroupsImage:
     image = GroupsImage(row.topic_id, tuple(_partition(number, found) for number, found in enumerate(row.partitions)))
     for partition in image.partitions:
         if any(image.partition_of(group_id) is not partition for group_id in partition.groups):
-            raise CorruptState("the metadata snapshot has a group in a partition that is not its own")
+            raise CorruptState("the metadata snapshot has a group in the wrong offsets partition")
     return image
 
 
@@ -156,7 +156,7 @@ def _partition(number: int, row: OffsetsPartitionRow) -> OffsetsPartition:
         or (row.next_offset > 0) != bool(epochs)
         or any(a.log_offset >= b.log_offset for a, b in pairwise(tombstones))
     ):
-        raise CorruptState(f"the metadata snapshot contradicts itself about partition {number} of __consumer_offsets")
+        raise CorruptState(f"the metadata snapshot is inconsistent for partition {number} of __consumer_offsets")
     size = sum(whole_cost(group_id, group) for group_id, group in groups.items())
     return OffsetsPartition(
         number, row.coordinator, row.leader_epoch, row.next_offset, epochs, groups, tombstones, size
@@ -184,7 +184,7 @@ def _group(row: GroupRow) -> GroupState:
             found.away,
         )
         if owners.keys() & assigned.keys() or found.instance in instances:
-            raise CorruptState("the metadata snapshot assigns a partition, or an instance, to two members")
+            raise CorruptState("the metadata snapshot assigns a partition or instance id to two members")
         owners |= dict.fromkeys(assigned, found.member_id)
         if found.instance is not None:
             instances[found.instance] = found.member_id
@@ -195,7 +195,7 @@ def _group(row: GroupRow) -> GroupState:
     }
     deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
     if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not (members or offsets or deleted):
-        raise CorruptState("the metadata snapshot names a member or an offset twice, or has an empty group")
+        raise CorruptState("the metadata snapshot lists a member or an offset twice, or has an empty group")
     return GroupState(
         PersistentMap(members.items()) if members else NO_MEMBERS,
         PersistentMap(offsets.items()) if offsets else NO_OFFSETS,

@@ -1,4 +1,4 @@
-"""Users, tokens, rules and quotas inside a metadata snapshot: arrays, sorted, so that equal states give equal bytes.
+"""The users, tokens, ACLs and quotas of a metadata snapshot. Arrays are sorted, so the encoding is deterministic.
 
 security = [enabled, secret, index, [user ...], [token ...], [acl ...], [quota ...]]
 user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]]
@@ -65,7 +65,7 @@ def security_from(row: SecurityRow) -> SecurityView:
         or list(acls) != sorted(set(acls))
         or row.index < 1
     ):
-        raise CorruptState("the metadata snapshot names a user, token, rule or quota twice, or in another order")
+        raise CorruptState("the metadata snapshot lists a user, token, ACL or quota twice or out of order")
     return SecurityView(
         row.enabled,
         row.secret,

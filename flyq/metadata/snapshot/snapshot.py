@@ -1,4 +1,4 @@
-"""The image as bytes and back: one strict CBOR array.
+"""Encode and decode the metadata image as one strict CBOR array.
 
     snapshot  = [version, cluster_id, index, brokers, topics, configs, producers, feature_level, groups, security]
     broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level]
@@ -6,10 +6,10 @@
     partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible]
     producers = [next_id, [[producer_id, epoch] ...]]
 
-`groups` are described in `group_snapshot`, `security` in `security_snapshot`. Without `security` version 3 is written,
-without `groups` too version 2, which end before them and which an older FlyQ reads.
-Version 1 ends after `topics`, its brokers after `fenced`, its partitions after `partition_epoch`; it is still read.
-Brokers and topics are sorted by id, so equal images give equal bytes. Checksums are the consensus layer's.
+See `group_snapshot` and `security_snapshot` for the last two fields. So that older releases can read it, an image
+without `security` is written as version 3, or as version 2 if it has no `groups` either; these omit the fields. Version
+1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`. Brokers
+and topics are sorted by id, so the encoding is deterministic. Raft adds the checksums.
 """
 
 from __future__ import annotations
@@ -113,8 +113,8 @@ def decode_image(data: bytes) -> MetadataImage:
         value = cbor.decode(data)
         if isinstance(value, list) and value and value[0] not in _READABLE:
             raise CorruptState(
-                f"the metadata snapshot has format version {value[0]!r}, this FlyQ reads 1 to {VERSION}; "
-                "start the version that wrote it"
+                f"the metadata snapshot has format version {value[0]!r}, but this FlyQ reads 1 to {VERSION}; start the"
+                " version that wrote it"
             )
         found = msgspec.convert(value, _Snapshot)
     except (MalformedCbor, msgspec.ValidationError) as error:
@@ -127,10 +127,10 @@ def decode_image(data: bytes) -> MetadataImage:
         found.version < VERSION and (found.version == _WITHOUT_SECURITY) != (found.groups is not None)
     ):
         raise CorruptState(
-            f"the metadata snapshot is of version {found.version} and has groups or users where it must not, or none"
+            f"the groups or security section of the metadata snapshot does not match its version {found.version}"
         )
     if len(brokers) != len(found.brokers) or len(by_name) != len(topics) or len(by_id) != len(topics):
-        raise CorruptState("the metadata snapshot names a broker or topic twice")
+        raise CorruptState("the metadata snapshot lists a broker or topic twice")
     return MetadataImage(
         found.cluster_id,
         index=found.index,

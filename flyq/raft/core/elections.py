@@ -68,8 +68,8 @@ class Election:
             self.step_down(now)
         elif self.leader != leader:
             raise RaftBroken(
-                f"nodes {self.leader} and {leader} both lead term {self._state.term}: a data folder was restored or "
-                "copied; stop both brokers and keep all data directories: either may hold acknowledged commands"
+                f"nodes {self.leader} and {leader} both lead term {self._state.term}: a data directory was restored or"
+                " copied; stop both brokers and keep all data directories: either may hold acknowledged commands"
             )
         self.leader, self._heard_at = leader, now
         self.reset_timer(now)

@@ -1,4 +1,4 @@
-"""The machine with a clock. `pysyncobj_guard.check_library` comes before the import of this module."""
+"""The Raft machine bound to a clock. Call `pysyncobj_guard.check_library` before importing this module."""
 
 from __future__ import annotations
 

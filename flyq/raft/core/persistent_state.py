@@ -71,8 +71,8 @@ class PersistentState:
         """Raise `RaftBroken` if the entry that conflicts with the leader's log is committed (RF7)."""
         if index <= self.commit:
             raise RaftBroken(
-                f"the leader of term {self.term} has another entry {index} than the one committed here: the cluster "
-                "has lost acknowledged commands; keep all data folders as they are and restore a backup"
+                f"the leader of term {self.term} conflicts with committed entry {index}: the cluster has lost "
+                "acknowledged commands; preserve all data directories and restore a backup"
             )
 
     def truncate(self, index: int) -> None:

@@ -1,4 +1,4 @@
-"""The log in memory: entries behind a base, dense, with terms that never fall."""
+"""The in-memory Raft log: contiguous entries after a base index, with non-decreasing terms."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class RaftLog:
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
         """Entries `first` to `last`, both held."""
         if first <= self.base_index:
-            raise ValueError(f"entry {first} is not held any more, the log starts behind {self.base_index}")
+            raise ValueError(f"entry {first} was compacted; the log starts after index {self.base_index}")
         return tuple(self._entries[first - self.base_index - 1 : last - self.base_index])
 
     def batch(self, first: int, max_bytes: int, max_entries: int) -> tuple[tuple[Entry, ...], int]:

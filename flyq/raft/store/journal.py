@@ -1,9 +1,8 @@
-"""The durable journal: `journal_format` on a file. One thread owns it; every call blocks.
+"""The durable Raft journal. One thread owns it, and every call blocks.
 
-Invariant: what `end_index` covers is on the disk, with all before it. A group is one append and one fdatasync. A
-rewritten journal is a new file under the old name (RF3c, RF5). After a write that failed nothing more is written,
-whatever is asked for: nobody knows what of it will be there (RF2). A disk that is full is no failed write: what it took
-of a group is cut off again, durably, before anybody hears of it.
+Invariant: all entries up to `end_index` are on disk. A group takes one append and one fdatasync. A rewrite replaces the
+file (RF3c, RF5). After a failed write the contents are unknown, so all further writes are refused (RF2). A full disk is
+recoverable: the partial group is durably truncated before the error is raised.
 """
 
 from __future__ import annotations
@@ -163,7 +162,9 @@ class Journal:
         an index outside the journal."""
         end_term = self.term_at(index - 1)
         if end_term is None or index > self.end_index:
-            raise ValueError(f"index {index} is not in the journal, {self._header.base_index} to {self.end_index}")
+            raise ValueError(
+                f"index {index} is outside the journal's range, {self._header.base_index} to {self.end_index}"
+            )
         at = index - self._header.base_index - 1
         self._cut(self._positions[at])
         del self._positions[at:]
@@ -206,7 +207,7 @@ class Journal:
         found = [record_at(data, at - wanted[0], self._header.salt) for at in wanted]
         entries = [entry for entry in found if entry is not None]
         if [entry.index for entry in entries] != list(range(start, stop)):
-            raise CorruptState(f"{self._path} was damaged while the broker ran; {RESTORE}")
+            raise CorruptState(f"{self._path} was damaged while the broker was running; {RESTORE}")
         return entries
 
     def _write(self, data: bytes) -> None:

@@ -1,9 +1,8 @@
-"""The marker file (RF18): this folder took part in a cluster, so its journal must be there.
+"""The marker file: records that the directory has joined a cluster, so its journal must exist (RF18).
 
     file = "FLYQMARK" version:u16 cluster_size:u16 node_id:u64 cluster_id crc:u32
 
-Big-endian, CRC-32C. It is written last when a node is made, so that a kill in between leaves a folder that can be
-made again, and a journal that vanished later is noticed.
+Big-endian, CRC-32C. It is written last during initialization, so an interrupted initialization can be repeated.
 """
 
 from __future__ import annotations
@@ -46,9 +45,9 @@ def decode_marker(data: bytes, path: str) -> Marker:
     _, version, size, node_id = _HEADER.unpack_from(data)
     end = _HEADER.size + size
     if len(data) != end + _CRC.size or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: it fails its checksum; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: checksum mismatch; {RESTORE}")
     if version != VERSION:
         raise CorruptState(
-            f"{path} has format version {version}, this FlyQ reads {VERSION}; start the version that wrote it"
+            f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
         )
     return Marker(data[_HEADER.size : end].decode("utf-8", "replace"), node_id)

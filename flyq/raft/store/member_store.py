@@ -1,10 +1,9 @@
-"""The folder of a cluster's node: the machine's steps, one to one, on the files (RF2 to RF5, RF18).
+"""Execute a cluster member's Raft steps on its files (RF2 to RF5, RF18).
 
     <data>/raft/marker  term  snapshot  journal  hints
 
-As `store`, with a term file, a journal that can lose its end, and a marker that can be missing: then the node has to
-rejoin, whatever else is there. Every call blocks and belongs to the writer thread. After any error but `StorageFull`
-the store must not be used again.
+Extends `store` with a term file and journal truncation. A node without a marker must rejoin, whatever other files
+exist. The threading and error rules of `store` apply.
 """
 
 from __future__ import annotations
@@ -61,9 +60,9 @@ class MemberStore(RaftStore):
         is one already."""
         with self._translated():
             if self._fs.exists(self._marker_path):
-                raise InvalidRequest(f"{self._folder} belongs to a cluster already; nothing was changed")
+                raise InvalidRequest(f"{self._folder} already belongs to a cluster; nothing was changed")
             if self._has_state():
-                raise InvalidRequest(f"{self._folder} holds a node's state already; nothing was changed")
+                raise InvalidRequest(f"{self._folder} already contains Raft state; nothing was changed")
             self._make_missing()
             replace(self._fs, self._marker_path, encode_marker(self._identity))
             self._fs.sync_dir(self._folder.rpartition("/")[0])

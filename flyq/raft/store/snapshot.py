@@ -1,9 +1,8 @@
-"""The snapshot file (RF5): the state machine's bytes behind a header with both checksums.
+"""The snapshot file: a header with two checksums, followed by the serialized state machine (RF5).
 
     file = "FLYQSNAP" version:u16 cluster_size:u16 index:u64 term:u64 body_size:u64 body_crc:u32 cluster_id crc:u32 body
 
-Big-endian, CRC-32C. It is replaced as a whole (temporary file, fsync, rename, fsync of the folder), and is durable
-before the journal is cut.
+Big-endian, CRC-32C. The file is replaced atomically and is durable before the journal is truncated.
 """
 
 from __future__ import annotations
@@ -50,16 +49,14 @@ def decode_snapshot(data: bytes, path: str) -> Snapshot:
     end = _HEADER.size + cluster_size
     start = end + _CRC.size
     if cluster_size > MAX_CLUSTER_ID or len(data) < start or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: its header fails its checksum; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE}")
     if version != VERSION:
         raise CorruptState(
-            f"{path} has format version {version}, this FlyQ reads {VERSION}; start the version that wrote it"
+            f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
         )
     if len(data) - start != size:
-        raise CorruptState(
-            f"{path} is damaged: {size} bytes of state should be there, {len(data) - start} are; {RESTORE}"
-        )
+        raise CorruptState(f"{path} is damaged: expected {size} bytes of state, found {len(data) - start}; {RESTORE}")
     body = data[start:]
     if crc32c(body) != body_crc:
-        raise CorruptState(f"{path} is damaged: its state fails its checksum; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: state checksum mismatch; {RESTORE}")
     return Snapshot(data[_HEADER.size : end].decode("utf-8", "replace"), index, term, body)

@@ -109,7 +109,7 @@ class RaftStore(ABC):
         random_bytes: RandomBytes = secrets.token_bytes,
     ) -> None:
         if not 0 < len(cluster_id.encode()) <= MAX_CLUSTER_ID:
-            raise ValueError(f"a cluster id has 1 to {MAX_CLUSTER_ID} bytes, not {cluster_id!r}")
+            raise ValueError(f"a cluster id must have 1 to {MAX_CLUSTER_ID} bytes; got {cluster_id!r}")
         self._fs = fs
         self._folder = folder
         self._identity = Marker(cluster_id, node_id)
@@ -162,7 +162,7 @@ class RaftStore(ABC):
 
     def _require(self, path: str) -> None:
         if not self._fs.exists(path):
-            raise CorruptState(f"{path} is missing although this node has one; {RESTORE}")
+            raise CorruptState(f"{path} is missing from an initialized Raft directory; {RESTORE}")
 
     def _create_journal(self) -> None:
         self._fs.make_dirs(self._folder)
@@ -192,21 +192,21 @@ class RaftStore(ABC):
         marker = decode_marker(self._fs.read_bytes(self._marker_path, limit=MAX_MARKER_BYTES), self._marker_path)
         if marker != self._identity:
             raise ForeignFolder(
-                f"{self._folder} belongs to node {marker.node_id} of cluster {marker.cluster_id!r}, this is node "
-                f"{self._identity.node_id} of {self._identity.cluster_id!r}; start with the right data folder"
+                f"{self._folder} belongs to node {marker.node_id} of cluster {marker.cluster_id!r}, but this is node "
+                f"{self._identity.node_id} of {self._identity.cluster_id!r}; use the correct data directory"
             )
 
     def _check_journal(self, covered: int, hint: int, header: JournalHeader, end: int) -> None:
         """Does the journal fit the snapshot (which covers up to an index) and the newest hint (RF3)?"""
         if header.cluster_id != self._identity.cluster_id:
             raise ForeignFolder(
-                f"{self._journal_path} belongs to cluster {header.cluster_id!r}, this broker to "
+                f"{self._journal_path} belongs to cluster {header.cluster_id!r}, but this broker belongs to "
                 f"{self._identity.cluster_id!r}"
             )
         if header.base_index > covered:
             raise CorruptState(
-                f"{self._snapshot_path} {f'covers index {covered} only' if covered else 'is missing'}: "
-                f"the journal starts behind index {header.base_index}; {RESTORE}"
+                f"{self._snapshot_path} {f'covers index {covered} only' if covered else 'is missing'}: the journal "
+                f"starts after index {header.base_index}; {RESTORE}"
             )
         if max(end, covered) < hint:
             raise CorruptState(
@@ -222,7 +222,7 @@ class RaftStore(ABC):
         )
         if snapshot.cluster_id != self._identity.cluster_id:
             raise ForeignFolder(
-                f"{self._snapshot_path} belongs to cluster {snapshot.cluster_id!r}, this broker to "
+                f"{self._snapshot_path} belongs to cluster {snapshot.cluster_id!r}, but this broker belongs to "
                 f"{self._identity.cluster_id!r}"
             )
         self._snapshot_index = snapshot.index
@@ -254,7 +254,7 @@ class RaftStore(ABC):
                     f"{path} cannot be written: {error.strerror}; check its owner and mount"
                 ) from error
             if error.errno == errno.EFBIG:
-                raise CorruptState(f"{path} is larger than it can be: {error}; {RESTORE}") from error
+                raise CorruptState(f"{path} exceeds its size limit: {error}; {RESTORE}") from error
             raise StorageFailed(f"{path}: {error.strerror or error}; metadata cannot be made durable") from error
 
 

@@ -1,9 +1,9 @@
-"""The term file (RF4): the current term and who got the vote in it.
+"""The term file: the current term and the vote cast in it (RF4).
 
     file = "FLYQTERM" version:u16 cluster_size:u16 node_id:u64 term:u64 vote:u64 cluster_id crc:u32
 
-Big-endian, CRC-32C over all before it. `vote` is the node id + 1, or 0 for none. Replaced as a whole (temporary file,
-fsync, rename, fsync of the folder), before any message shows what it says.
+Big-endian, CRC-32C over all preceding bytes. `vote` is the node id + 1, or 0 for none. The file is replaced atomically
+and is durable before any message reveals its contents.
 """
 
 from __future__ import annotations
@@ -48,15 +48,15 @@ def decode_term(data: bytes, path: str, cluster_id: str, node_id: int) -> TermVo
     _, version, size, owner, term, vote = _HEADER.unpack_from(data)
     end = _HEADER.size + size
     if len(data) != end + _CRC.size or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: it fails its checksum; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: checksum mismatch; {RESTORE}")
     if version != VERSION:
         raise CorruptState(
-            f"{path} has format version {version}, this FlyQ reads {VERSION}; start the version that wrote it"
+            f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
         )
     cluster = data[_HEADER.size : end].decode("utf-8", "replace")
     if (cluster, owner) != (cluster_id, node_id):
         raise ForeignFolder(
-            f"{path} belongs to node {owner} of cluster {cluster!r}, this is node {node_id} of {cluster_id!r}; "
-            "start with the right data folder"
+            f"{path} belongs to node {owner} of cluster {cluster!r}, but this is node {node_id} of {cluster_id!r}; use"
+            " the correct data directory"
         )
     return TermVote(term, vote - 1 if vote else None)

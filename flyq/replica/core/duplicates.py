@@ -1,7 +1,7 @@
-"""A request whose batches are in the log already, all or some of them (P3). Pure.
+"""Handle produce requests whose batches are already in the log, in whole or in part (P3).
 
-Some: a request is written as a whole, but a power cut or a change of leaders may keep only its first batches, and a
-client may send a batch again together with later ones.
+A power failure or leader change may keep only a request's first batches, and a client may resend a batch together with
+newer ones.
 """
 
 from __future__ import annotations

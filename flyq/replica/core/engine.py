@@ -1,10 +1,9 @@
-"""All replicas of one broker as one machine: metadata, frames, requests, steps and time in; frames, steps, proposals
-and answers out. Pushes of many partitions to one peer share a frame (L3).
+"""The state machine for all replicas of one broker. Pushes to the same peer share a frame (L3).
 
-The shell that drives it: `apply` for every change of metadata, in order; `add` and `remove` as logs come and go;
-`received`, `step_done`, `produce`; `tick` again and again; and `take` after each of them, whose outputs it carries out:
-steps of one partition in their order, frames to one peer in theirs, commands through consensus without waiting (R6:
-what came of them is seen in metadata).
+The driver calls `apply` for each metadata change in order, `add` and `remove` as logs open and close, `received`,
+`step_done` and `produce` on events, and `tick` periodically. After each call it executes the outputs of `take`: steps
+in order per partition, frames in order per peer, and proposals without waiting, because their results arrive as
+metadata changes (R6).
 """
 
 from __future__ import annotations

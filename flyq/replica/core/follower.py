@@ -1,10 +1,11 @@
-"""The follower of one partition in one leader epoch: F1 to F6, L10's half. A machine: pushes in, acks and steps out.
+"""The follower state machine for one partition and leader epoch (F1 to F6, L10).
 
-A push is judged again from its beginning after every step that it needed: what was true before a truncation need not
-be after it. So `_judge` has no state but the log and `matched`.
+A push is validated again after each step that it requires, because truncation can invalidate earlier checks. `_judge`
+therefore depends only on the log and `matched`. Logs are compared offset by offset, because one compacted batch may
+span many local batches.
 
-Invariants: `matched` <= LEO, and everything below it is the leader's; truncation happens only where F2 or F4 say so,
-never below the own high watermark (I8).
+Invariants: `matched` <= LEO, and the log below it equals the leader's. Only F2 and F4 truncate, and never below the
+local high watermark (I8).
 """
 
 from __future__ import annotations
@@ -260,8 +261,9 @@ class Follower:
             return self._set_aside()
         self._store.fail(
             LogsDisagree(
-                f"partition {self._store.id}: the leader of epoch {self.leader_epoch} asks to cut at {offset}, below "
-                f"the high watermark {log.high_watermark} that epoch {log.high_watermark_epoch} told; nothing was cut"
+                f"partition {self._store.id}: refusing the request of the leader of epoch {self.leader_epoch} to "
+                f"truncate to offset {offset}, below the high watermark {log.high_watermark} from epoch "
+                f"{log.high_watermark_epoch}"
             )
         )
         return True
@@ -313,7 +315,7 @@ class Follower:
         return True
 
     def _leader(self) -> int:
-        assert self.leader is not None, "a push was accepted, so somebody leads"
+        assert self.leader is not None, "an accepted push implies a leader"
         return self.leader
 
     def _follow_start(self) -> None:

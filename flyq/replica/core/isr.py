@@ -1,7 +1,7 @@
-"""L7: who is proposed for the ISR, one proposal at a time.
+"""The acknowledgement quorum and high watermark (L5, L6), and ISR change proposals, one at a time (L7).
 
-A proposal is identified by the partition epoch at which it was made. It stays unresolved, and its members stay in the
-quorum (L5), until metadata shows a higher one; a timeout does not resolve it: the same one is sent again.
+A proposal is identified by its partition epoch. Its members stay in the quorum until the metadata shows a higher epoch.
+A timeout does not resolve a proposal; it is sent again.
 """
 
 from __future__ import annotations

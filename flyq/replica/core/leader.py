@@ -1,8 +1,7 @@
-"""The leader of one partition in one leader epoch: L1, L2, L5 to L10, C1 to C3. A machine: time and messages in, all
-that it wants goes to the outbox.
+"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L10, C1 to C3).
 
-Invariants: the high watermark is at or below what every member of the quorum has acknowledged in this epoch (L5), and
-only this object raises it while it leads; `first_own` (LESO) is the log's end when it began.
+Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
+leader advances it. `first_own` (LESO) is the log end offset at the start of the epoch.
 """
 
 from __future__ import annotations
@@ -99,10 +98,11 @@ class Leader:
         Raises what refuses it, with nothing written: `NotReady`, `NotEnoughReplicas`, `LeaseExpired`, `StorageFull`,
         `PartitionOverloaded`."""
         if not self.serving:
-            raise NotReady(f"partition {self._store.id} is about to be led here; retry shortly")
+            raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if acks == ACKS_ALL and len(self.state.isr) < self.min_insync:
             raise NotEnoughReplicas(
-                f"partition {self._store.id} has {len(self.state.isr)} replicas in sync, needed are {self.min_insync}"
+                f"partition {self._store.id} has {len(self.state.isr)} in-sync replicas, but {self.min_insync} are "
+                "required"
             )
         if acks == ACKS_LEADER and not self._around.lease.held(now.seconds):
             raise LeaseExpired
@@ -279,7 +279,7 @@ class Leader:
         watermark = self._store.log.high_watermark
         target = watermark if before_offset < 0 else before_offset
         if not self.serving:
-            raise NotReady(f"partition {self._store.id} is about to be led here; retry shortly")
+            raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if target > watermark:
             raise OffsetOutOfRange(
                 f"cannot delete up to {target}: the high watermark of partition {self._store.id} is {watermark}",
@@ -316,13 +316,13 @@ class Leader:
         log = self._store.log
         if not log.log_start_offset <= offset <= log.log_end_offset:
             raise OffsetOutOfRange(
-                f"partition {self._store.id} has the offsets {log.log_start_offset} to {log.log_end_offset}",
+                f"the offset range of partition {self._store.id} is {log.log_start_offset} to {log.log_end_offset}",
                 {"start": log.log_start_offset, "end": log.high_watermark},
             )
         if last_epoch >= 0 and offset > log.log_start_offset and self._store.epoch_of(offset - 1) != last_epoch:
             raise LogTruncated(
                 f"record {offset - 1} of partition {self._store.id} has leader epoch "
-                f"{self._store.epoch_of(offset - 1)}, the reader saw {last_epoch}",
+                f"{self._store.epoch_of(offset - 1)}, but the consumer saw {last_epoch}",
                 {"start": log.log_start_offset, "end": log.high_watermark},
             )
         return log.high_watermark
@@ -340,7 +340,7 @@ class Leader:
     def check_epoch(self, leader_epoch: int) -> None:
         """C1: the client's epoch against this one; -1 = it knows none."""
         if not self.serving:
-            raise NotReady(f"partition {self._store.id} is about to be led here; retry shortly")
+            raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if 0 <= leader_epoch < self.leader_epoch:
             raise FencedLeaderEpoch(details={"leader_epoch": self.leader_epoch})
         if leader_epoch > self.leader_epoch:

@@ -1,7 +1,7 @@
-"""L9: for how long a leader may believe that it still leads, and B5's heartbeats that show it.
+"""The leader lease (L9) and the broker heartbeats that renew it (B5).
 
-The lease counts from when the newest answered heartbeat was SENT, on a clock that counts suspend; it is looked at for
-each request after it was decoded, so a process that was stopped finds it gone.
+The lease runs from the send time of the latest acknowledged heartbeat, on a clock that includes suspend. It is checked
+after each request is decoded, so a paused process finds it expired.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What is known of each peer: what reached it, when it was heard, whether a heartbeat is due (L3, L8).
+"""Per-peer link state: delivered frames, last contact and heartbeat deadlines (L3, L8).
 
-One heartbeat for each pair of brokers, not for each partition: a frame without pushes and acks. Each frame echoes the
-newest that its sender has dealt with: that tells what is lost from what still waits its turn there.
+A heartbeat is an empty frame, sent per broker pair rather than per partition. Each frame echoes the latest sequence
+number that its sender processed, which distinguishes lost frames from queued ones.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""What brokers say to each other about partitions, as structs and as bytes.
+"""Replication frames and their wire format.
 
-One kind of frame goes between two brokers: pushes of the partitions that the sender leads, acknowledgements of those
-that it follows; with neither it is a heartbeat (L3). The head is of fixed-width big-endian integers: `version:u8
-sender:i32 incarnation:i64 seq:i64 echo:i64 pushes:u16 acks:u16`, then the pushes, then the acks, each in the order of
-its struct's fields (`_PUSH`, `_ACK`; a frame goes out for each append, and CBOR cost three times as much). Payload: the
-batches of all pushes, one behind the other. Whatever the bytes are, `decode_frame` returns a frame whose numbers are in
-range and whose sizes fill the payload exactly, or raises `InvalidRequest`.
+A frame carries pushes for partitions that the sender leads and acks for those it follows. An empty frame is a heartbeat
+(L3). The head is `version:u8 sender:i32 incarnation:i64 seq:i64 echo:i64 pushes:u16 acks:u16`, then the pushes and acks
+in field order (`_PUSH`, `_ACK`). It uses fixed-width big-endian integers because every append sends a frame and CBOR
+costs three times as much. The payload is the concatenated batches. For any input, `decode_frame` returns a frame with
+valid fields whose sizes match the payload, or raises `InvalidRequest`.
 """
 
 from __future__ import annotations
@@ -133,8 +132,8 @@ class _Form:
             return values
         for number, (name, low, high) in zip(values, self._fields, strict=True):
             if not low <= number <= high:
-                raise InvalidRequest(f"{name} of a {self._what} is from {low} to {high}, not {number}")
-        raise AssertionError("one of them is out of its range")
+                raise InvalidRequest(f"{name} of a {self._what} must be from {low} to {high}, not {number}")
+        raise AssertionError("a field is out of range")
 
 
 _PARTITION = (_Range("topic_id", 1, _TOP), _Range("partition", 0, MAX_PARTITIONS_PER_TOPIC - 1))
@@ -214,11 +213,13 @@ def encode_frame(frame: PeerFrame) -> tuple[bytes, list[Buffer]]:
 def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
     """The frame; its pushes' data are slices of `payload`. Raises `InvalidRequest`."""
     if len(head) < _FIXED.size or len(payload) > MAX_PEER_PAYLOAD:
-        raise InvalidRequest(f"a replication frame has no head of {len(head)} and payload of {len(payload)} bytes")
+        raise InvalidRequest(
+            f"invalid replication frame size: head of {len(head)} bytes, payload of {len(payload)} bytes"
+        )
     _, sender, incarnation, seq, echo, pushed, acked = _HEAD.checked(_FIXED.unpack_from(head))
     at = _FIXED.size
     if len(head) != at + pushed * _PUSH.size + acked * _ACK.size:
-        raise InvalidRequest(f"{pushed} pushes and {acked} acks do not make a head of {len(head)} bytes")
+        raise InvalidRequest(f"{pushed} pushes and {acked} acks do not match a head of {len(head)} bytes")
     view, begin = memoryview(payload), 0
     pushes = []
     for _ in range(pushed):
@@ -226,7 +227,7 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
         at += _PUSH.size
         middle, end = begin + size, begin + size + more
         if end > len(view):
-            raise InvalidRequest(f"the pushes announce more than the {len(view)} bytes that there are")
+            raise InvalidRequest(f"the pushes declare more than the {len(view)} bytes of the payload")
         push: Any = (*fields, view[begin:middle], view[middle:end])
         pushes.append(PartitionPush(*push))
         begin = end
@@ -248,17 +249,17 @@ def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
     while at < len(data):
         header = check_batch(data, at, len(data) - at)
         if header.base_offset != expected:
-            raise InvalidBatch(f"a pushed batch of offset {header.base_offset} stands where {expected} must")
+            raise InvalidBatch(f"a pushed batch has base offset {header.base_offset}; expected {expected}")
         if header.leader_epoch < max(epoch, 0):
-            raise InvalidBatch(f"leader epoch {header.leader_epoch} is pushed behind {epoch}")
+            raise InvalidBatch(f"a pushed batch of leader epoch {header.leader_epoch} follows epoch {epoch}")
         own = header.base_offset >= push.first_own
         if own != (header.leader_epoch == push.leader_epoch) or header.leader_epoch > push.leader_epoch:
             raise InvalidBatch(
-                f"a leader of epoch {push.leader_epoch} from {push.first_own} on has no batch of epoch "
-                f"{header.leader_epoch} at {header.base_offset}"
+                f"a leader whose epoch {push.leader_epoch} starts at offset {push.first_own} cannot push a batch of "
+                f"epoch {header.leader_epoch} at offset {header.base_offset}"
             )
         if len(found) >= MAX_BATCHES_PER_PUSH:
-            raise CorruptBatch(f"a push has at most {MAX_BATCHES_PER_PUSH} batches")
+            raise CorruptBatch(f"a push can have at most {MAX_BATCHES_PER_PUSH} batches")
         found.append((at, header))
         expected, epoch, at = header.next_offset, header.leader_epoch, at + header.size
     return found

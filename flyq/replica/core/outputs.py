@@ -1,7 +1,7 @@
-"""What the machines of a partition ask the shell to do, and what they tell it.
+"""Outputs of the replication state machines, which the driver executes.
 
-Steps are done in the order in which they are asked for, per partition; `steps.perform` does them. All but `Sync` and
-`ReadAhead` are exclusive: the machine asks for one at a time and appends nothing until it is told that it is done.
+`steps.perform` runs a partition's steps in order. All except `Sync` and `ReadAhead` are exclusive: only one is in
+flight, and appends wait until it completes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Appends of a leader: admitted, written whole, acknowledged (L2, L6, P3).
+"""Admit, append and acknowledge produce requests on the leader (L2, L6, P3).
 
-Requests are appended in their order. They wait while a step changes the log or while too much is unflushed; what waits
-is bounded. Every request is answered once: with acks=0 as soon as its bytes are not needed any more. Invariant: whoever
-waits for an acknowledgement was admitted in this leader epoch.
+Requests are appended whole and in order. They wait in a bounded queue while a step modifies the log or too much data is
+unflushed. Each completes exactly once; with acks=0, as soon as its buffer is no longer needed.
+
+Invariant: every request awaiting acknowledgement was admitted in the current leader epoch.
 """
 
 from __future__ import annotations
@@ -75,11 +76,11 @@ class Produce:
         Raises `PartitionOverloaded`, or `InvalidRequest` (P1); nothing is written then."""
         if acks != ACKS_ALL and any(header.producer_id >= 0 for _, header in batches):
             raise InvalidRequest(
-                f"batches with a producer id are acknowledged by all in-sync replicas: acks must be -1, not {acks} (P1)"
+                f"idempotent batches require acknowledgement by all in-sync replicas: acks must be -1, not {acks}"
             )
         if self._queue and self._queued_bytes + len(data) > self._around.limits.queued_bytes:
             raise PartitionOverloaded(
-                f"{self._queued_bytes} bytes wait to be written to partition {self._store.id}; retry with backoff"
+                f"{self._queued_bytes} bytes are queued for partition {self._store.id}; retry with backoff"
             )
         self._queue.append(_Queued(request, data, batches, acks))
         self._queued_bytes += len(data)
@@ -166,7 +167,7 @@ class Produce:
         told = f"the leader of partition {self._store.id} has changed"
         for queued in self._queue:
             self._refuse(queued, NotLeader(told))
-        unknown = NotLeader(f"{told}; whether the write lasts is not known", {"outcome": "unknown"})
+        unknown = NotLeader(f"{told}; the outcome of the write is unknown", {"outcome": "unknown"})
         for _, _, answer in (*self._local, *self._all):
             self._store.out.answers.append(Answer(answer.request, error=unknown))
         self._queue.clear()

@@ -1,7 +1,7 @@
-"""What a leader knows of one follower, and what is under way to it (L3, L4).
+"""The leader's view of one follower's progress and in-flight pushes (L3, L4).
 
-Invariants: `matched` and `flushed` are what the follower acknowledged in this leader epoch in its present incarnation,
-and only rise; `flushed <= matched`; what is in flight ends at or below `next`.
+Invariants: `matched` and `flushed` were acknowledged in this leader epoch by the follower's current incarnation, and
+never decrease; `flushed <= matched`; in-flight data ends at or below `next`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The leader's side of replication: what goes to each follower, and what comes back (L3, L4, F3).
-
-Followers that have everything are left alone: a partition at rest sends nothing.
-"""
+"""Push batches to followers and process their acknowledgements (L3, L4, F3). An idle partition sends nothing."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""One partition on one broker: its role by metadata, its steps, its damage (L1, F1, S5).
+"""One replica of a partition: its role, pending steps and damage state (L1, F1, S5).
 
-The role begins when the log is at rest: a step of the leader epoch before may still be under way, but nothing is
-appended for that epoch any more (I10).
+A new role starts once the log is idle. A step from the previous leader epoch may still be in flight until then, but
+nothing more is appended for that epoch (I10).
 """
 
 from __future__ import annotations
@@ -65,10 +65,10 @@ class Replica:
     def leader(self) -> Leader:
         """The leader role. Raises `NotLeader`, `PartitionOffline` (damaged)."""
         if self.damage is not None:
-            raise PartitionOffline(f"the copy of partition {self.id} here is damaged: {self.damage.message}")
+            raise PartitionOffline(f"the local replica of partition {self.id} is damaged: {self.damage.message}")
         if not isinstance(self.role, Leader):
             raise NotLeader(
-                f"broker {self._around.me} does not lead partition {self.id}", {"leader": self.state.leader}
+                f"broker {self._around.me} is not the leader of partition {self.id}", {"leader": self.state.leader}
             )
         return self.role
 

@@ -1,4 +1,4 @@
-"""What the machines of one broker share: who it is, what metadata says of brokers, lease, throttle, limits, outbox."""
+"""State shared by a broker's replicas: identity, metadata image, lease, throttle, limits and outbox."""
 
 from __future__ import annotations
 

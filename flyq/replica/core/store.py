@@ -1,8 +1,7 @@
-"""One replica's log with what is under way on its disk: at most one exclusive step, at most one flush.
+"""A replica's non-blocking log interface and its in-flight disk work: at most one exclusive step and one flush.
 
-Both roles use it. Invariants: while `busy`, nothing is appended; a flush that was asked for before a truncation ended
-counts for nothing, whether it is told during the truncation or after it; `own` is what this replica may count of itself
-(L5).
+Invariants: nothing is appended while `busy`. A flush requested before a truncation finished is ignored, whenever it
+completes. `own` is the offset that this replica contributes to the quorum (L5).
 """
 
 from __future__ import annotations
@@ -105,7 +104,7 @@ class Store:
 
     def exclusive(self, step: Step) -> None:
         """Ask for a step that parks appends until it is done."""
-        assert self.busy is None, f"{step} is asked for while {self.busy} is under way"
+        assert self.busy is None, f"{step} was requested while {self.busy} is in flight"
         self.busy = step
         self.out.steps.append((self.id, step))
 
@@ -136,7 +135,7 @@ class Store:
 
     def finished(self, step: Step, result: object) -> None:
         """An exclusive step is done. For what changes the log's end, flushes asked for before are void."""
-        assert step is self.busy, f"{step} is done, {self.busy} is under way"
+        assert step is self.busy, f"{step} completed, but {self.busy} is in flight"
         self.busy = None
         if isinstance(step, Truncate | Reset):
             self.generation += 1

@@ -1,7 +1,7 @@
-"""What leaders have appended last, as it was written: a follower that keeps up is sent it without a read.
+"""Cache a leader's latest appends, so that followers that keep up are served without reading the log.
 
-Invariants: what a tail gives is what the log holds from that offset on (a leader's log only grows; who changes it
-otherwise empties the tail); all tails of a broker together keep at most `MAX_BYTES` and `MAX_APPENDS`, the newest.
+Invariants: the cache equals the end of the log, so any change other than an append must clear it. A broker's caches
+together hold only the newest `MAX_BYTES` and `MAX_APPENDS`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Catch-up under a throttle: followers that are far behind must not eat the disk and network of those that are not."""
+"""Limit the bandwidth of follower catch-up and background work, to protect live traffic."""
 
 from __future__ import annotations
 

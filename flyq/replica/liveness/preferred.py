@@ -1,7 +1,4 @@
-"""M8: leadership goes back to the first replicas, so that a cluster that lost and regained a broker is spread again.
-
-Run by the Raft leader. Pure: it looks at images over time.
-"""
+"""Preferred leader election, run by the Raft leader to rebalance leadership after a broker returns (M8)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""B1: a broker begins its life by having Register applied; before that it takes no part in anything.
+"""The state machine that registers a broker, which must happen before it takes part in the cluster (B1).
 
-A machine: it says what to propose, and is told what metadata shows. The shell makes a new incarnation durable when it
-is asked for, before it proposes again.
+When it requests a new incarnation, the caller must make that durable before proposing again.
 """
 
 from __future__ import annotations

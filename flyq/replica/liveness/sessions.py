@@ -1,8 +1,7 @@
-"""B5: the Raft leader judges which brokers live, by their heartbeats, and proposes Fence and Unfence (M2).
+"""Track broker heartbeats on the Raft leader, and propose fencing and unfencing (B5, M2).
 
-A wrong judgement costs availability, never safety. A judge that was late itself (its process was stopped, its loop was
-busy) extends every session by as much: what did not reach it in that time says nothing of the sender. Its caller reads
-what has arrived before it lets it judge.
+A wrong decision affects availability, never safety. If the leader itself was paused, it extends all sessions by the
+pause. The caller must deliver received heartbeats before checking for expiry.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What compaction has done to each log since the broker started: a plain record, kept in memory, for whoever asks."""
+"""In-memory compaction statistics for each log since the broker started."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Compacts the logs of a broker in the background (S8): one pass at a time, in a thread of its own, with a bandwidth.
+"""Compact logs one at a time in a throttled background thread (S8).
 
-What is to be compacted is the strategy's choice (`storage.compaction_choice`); the dirtiest log comes first, before it
-those that somebody has asked for (`run`).
-A pass reads and writes beside everything else; only putting a segment in place parks appends, for a few renames.
+The compaction strategy selects the segments. Logs requested through `run` go first, then the dirtiest. Appends pause
+only for the renames that swap in a segment.
 """
 
 from __future__ import annotations
@@ -39,7 +38,9 @@ loop waits for its turn. A loop that sleeps for 1 ms came round every 6.7 ms bes
 LONGEST_REST_SECONDS = 0.05
 """One large batch is no reason for a long rest, nor is a machine that slept."""
 
-_CHANGED = "the log was changed, closed, or had no room meanwhile: it is as it was, the next round begins again"
+_CHANGED = (
+    "compaction was abandoned because the log changed or closed, or the disk was full; it is retried in the next round"
+)
 
 _log = logging.getLogger("flyq.replica")
 
@@ -215,10 +216,10 @@ class Compactor:
             partition.met_damage(error)
             reason = error.message
         except FlyqError as error:
-            _log.warning("compaction of %s: %s", name, error.message)
+            _log.warning("compaction of %s failed: %s", name, error.message)
             reason = error.message
         except Exception as error:
-            _log.exception("compaction of %s", name)
+            _log.exception("compaction of %s failed", name)
             reason = repr(error)
         self._failed(partition, reason)
         self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
@@ -292,7 +293,7 @@ def _outlook(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:
 def _tell(partition: Partition, done: CompactionPass, seconds: float) -> None:
     report: PassReport = done.report
     _log.info(
-        "compacted %s-%d up to offset %d: %d of %d records stay, %d segments of %s became %d of %s, in %.1f s",
+        "compacted %s-%d up to offset %d: kept %d of %d records, rewrote %d segments (%s) as %d (%s) in %.1f s",
         partition.topic,
         partition.id.partition,
         done.below,

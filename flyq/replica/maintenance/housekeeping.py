@@ -1,4 +1,4 @@
-"""What a broker does for its logs while nobody asks: rounds of upkeep; checkpoints, so that a restart reads little."""
+"""Periodic log maintenance, and checkpoints that shorten recovery."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ async def maintain_logs(partitions: Iterable[Partition], context: ReplicaContext
         except StorageFailed as error:
             context.on_fatal(error)
         except FlyqError as error:
-            _log.warning("housekeeping of %s-%s: %s", partition.topic, partition.id.partition, error.message)
+            _log.warning("housekeeping of %s-%s failed: %s", partition.topic, partition.id.partition, error.message)
         except Exception:
-            _log.exception("housekeeping of %s-%s", partition.topic, partition.id.partition)
+            _log.exception("housekeeping of %s-%s failed", partition.topic, partition.id.partition)
 
 
 async def _checkpoint(context: ReplicaContext) -> None:
     try:
         await context.run(context.logs.checkpoint)
     except StorageFull as error:
-        _log.warning("no room for a checkpoint: %s", error.message)
+        _log.warning("not enough disk space for a checkpoint: %s", error.message)
     except StorageFailed as error:
         context.on_fatal(error)

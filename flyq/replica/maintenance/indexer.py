@@ -1,9 +1,7 @@
-"""Builds the secondary indexes of a broker's partitions, led or followed, in the background: one log after the other, a
-slice at a time, in a thread of its own with a bandwidth. No append waits for it: an index may lag, look-ups read what
-it lacks.
+"""Build the secondary indexes of all local replicas incrementally, in a throttled background thread.
 
-The thread has the priority of all others: one of a lower priority would keep the event loop waiting whenever the system
-took the processor from it while it holds the interpreter.
+Appends never wait for indexing; lookups scan what is not indexed yet. The thread has normal priority, because a
+low-priority thread preempted while holding the GIL would block the event loop.
 """
 
 from __future__ import annotations
@@ -138,12 +136,12 @@ class Indexer:
         except (Stopped, LogClosed):
             return False
         except CorruptLog as error:
-            _log.warning("indexing of %s: %s", name, error.message)
+            _log.warning("indexing of %s failed: %s", name, error.message)
             partition.met_damage(error)
         except (FlyqError, OSError) as error:
-            _log.warning("indexing of %s stops for %.0f s: %s", name, AGAIN_SECONDS, error)
+            _log.warning("indexing of %s is paused for %.0f s: %s", name, AGAIN_SECONDS, error)
         except Exception:
-            _log.exception("indexing of %s", name)
+            _log.exception("indexing of %s failed", name)
         self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
         return False
 
@@ -151,7 +149,7 @@ class Indexer:
         """In the thread: (is there more to do, the state that was looked at)."""
         clock, pace = self._context.clock, Pace(self._context.clock, log, self.lookups.stopping, self._throttle, REST)
         for problem in index.configure(index_fields(log.config.index_secondary)):
-            _log.warning("an index file is dropped and will be built again: %s", problem)
+            _log.warning("discarding an index file, which will be rebuilt: %s", problem)
         end, more = clock.monotonic() + TURN_SECONDS, True
         while more and clock.monotonic() < end:
             state = self._state_of(log)

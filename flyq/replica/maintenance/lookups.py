@@ -1,6 +1,4 @@
-"""The secondary indexes of a broker's partitions, and look-ups in them: a few at a time, in threads of their own, with
-rests, so that the event loop and the log's workers do not wait for them.
-"""
+"""Run secondary index lookups in a few paced threads, so that they do not delay the event loop or log workers."""
 
 from __future__ import annotations
 
@@ -108,7 +106,7 @@ class Lookups:
     async def look_up(self, log: Log, query: Query) -> Found:
         """See `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
         if self._under_way >= MOST_WAITING + AT_ONCE:
-            raise BrokerBusy(f"{self._under_way} look-ups are under way here; retry with backoff")
+            raise BrokerBusy(f"too many lookups are in flight ({self._under_way}); retry with backoff")
         index = self.index_of(log)
         self._under_way += 1
         try:

@@ -1,8 +1,6 @@
-"""Reads every sealed segment of a broker's partitions once in an interval (S5): damage in a copy that nobody reads is
-found while others still have what it held.
+"""Verify sealed segments periodically, to find corruption while other replicas still have the data (S5).
 
-One segment at a time, in a thread of its own, with a bandwidth and long rests. What it finds goes the way of damage
-that a read has met.
+A throttled background thread reads one segment at a time. Corruption is handled as if a fetch had found it.
 """
 
 from __future__ import annotations
@@ -127,7 +125,7 @@ class Scrubber:
         except FlyqError as error:
             _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
         except Exception:
-            _log.exception("scrub of %s-%d", partition.topic, partition.id.partition)
+            _log.exception("scrub of %s-%d failed", partition.topic, partition.id.partition)
         return False
 
     # -- in the thread ----------------------------------------------------------------------------------------
@@ -154,11 +152,11 @@ class Scrubber:
         try:
             return read_scrub_times(self._fs, self._context.logs.data_dir)
         except (CorruptState, OSError) as error:
-            _log.warning("when segments were last verified is not known: %s", error)
+            _log.warning("cannot read the scrub progress: %s", error)
             return {}
 
     def _save(self, times: ScrubTimes) -> None:
         try:
             write_scrub_times(self._fs, self._context.logs.data_dir, times)
         except OSError as error:
-            _log.warning("a restart will verify some segments again: %s", error)
+            _log.warning("cannot save the scrub progress, so a restart will verify some segments again: %s", error)

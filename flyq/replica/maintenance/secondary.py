@@ -1,4 +1,4 @@
-"""The secondary indexes of this broker's replicas as requests and metrics see them."""
+"""Access to this broker's secondary indexes for requests and metrics."""
 
 from __future__ import annotations
 

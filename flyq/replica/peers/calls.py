@@ -1,7 +1,7 @@
-"""What brokers ask of each other over the peer network, besides replication frames, and the calls under way.
+"""Inter-broker calls and the tracking of those in flight.
 
-Invariant: a call that was sent ends exactly once: by its answer, by its deadline, or as an unknown outcome when the
-link breaks. Calls under way are bounded in number and bytes for each peer, on both sides.
+Invariant: a sent call completes exactly once, with a response, a timeout, or an unknown outcome on disconnect. Both
+sides limit the number and size of in-flight calls per peer.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class CallsUnderWay:
     def begin(self, peer: int, size: int) -> tuple[int, asyncio.Future[Answer]]:
         """A call of `size` bytes is about to be sent. Raises `BrokerBusy`. `end` must follow."""
         if not self._quotas.setdefault(peer, Quota()).take(size):
-            raise BrokerBusy(f"too many calls to broker {peer} wait for their answers; retry with backoff")
+            raise BrokerBusy(f"too many requests to broker {peer} are in flight; retry with backoff")
         self._last = self._last % 0xFFFFFFFF + 1
         while self._last in self._calls:
             self._last = self._last % 0xFFFFFFFF + 1
@@ -106,5 +106,7 @@ class CallsUnderWay:
         for call in self._calls.values():
             if call.peer == peer and not call.answer.done():
                 call.answer.set_exception(
-                    OutcomeUnknown(f"the connection to broker {peer} broke before it answered; it may have done it")
+                    OutcomeUnknown(
+                        f"the connection to broker {peer} closed before it responded; the request may have taken effect"
+                    )
                 )

@@ -1,12 +1,9 @@
-"""The peer network: one link between each two brokers, for replication frames and for calls, on the peer port.
+"""The peer network: one connection per broker pair, carrying replication frames and calls.
 
-Invariants: messages between two brokers arrive in order while a link stands; nothing of a peer is parsed before its
-certificate was judged (R4; without TLS, on loopback or when told `insecure`, before its hello named a broker of this
-cluster); what waits to be sent, calls under way and calls being served are bounded for each peer. An answer goes to the
-link on which its call came, or nowhere.
-
-Of two brokers the one with the higher id dials, the other one knocks while there is no link, so both learn that a host
-refuses connections (B5).
+Invariants: messages on a connection arrive in order. Nothing is parsed before the peer's certificate is validated (R4)
+or, without TLS (loopback or `insecure`), before its hello names a broker of this cluster. Send queues and calls in both
+directions are bounded per peer. A response is sent only on the connection of its request. The broker with the higher id
+connects and the other probes while disconnected, so both detect refused connections (B5).
 """
 
 from __future__ import annotations
@@ -211,12 +208,12 @@ class PeerNetwork:
             if not self._transport.send_parts(peer, encode_message(PeerKind.CALL, correlation, method, body, payload)):
                 if not self._transport.connected(peer):
                     raise BrokerUnreachable(f"broker {peer} just disconnected; nothing was sent")
-                raise BrokerBusy(f"too much waits to be sent to broker {peer}; retry with backoff")
+                raise BrokerBusy(f"the send queue for broker {peer} is full; retry with backoff")
             async with asyncio.timeout(timeout):
                 return await answer
         except TimeoutError:
             raise RequestTimedOut(
-                f"broker {peer} did not answer within {timeout:g} s; it may have done what it was asked"
+                f"broker {peer} did not respond within {timeout:g} s; the request may have taken effect"
             ) from None
         finally:
             self._calls.end(correlation)
@@ -249,7 +246,7 @@ class PeerNetwork:
         if message.kind is PeerKind.FRAME:
             frame = decode_frame(message.head, message.payload)
             if frame.sender != peer:
-                raise InvalidRequest(f"a frame of broker {frame.sender} came from broker {peer}")
+                raise InvalidRequest(f"a frame with sender id {frame.sender} came from broker {peer}")
             self._receiving.peer_frame(peer, frame)
         elif message.kind is PeerKind.CALL:
             self._serve(peer, message)
@@ -273,7 +270,10 @@ class PeerNetwork:
         quota = self._served.setdefault(peer, Quota())
         if not quota.take(size):
             self._answer(
-                peer, link, message, BrokerBusy("too many calls of yours are under way here; nothing was done")
+                peer,
+                link,
+                message,
+                BrokerBusy("too many requests from the calling broker are in flight; nothing was changed"),
             )
             return
         try:
@@ -313,10 +313,12 @@ class PeerNetwork:
             else:
                 if self._transport.send_parts(peer, parts):
                     return
-                result = RequestTimedOut("the answer had no room on its way back; what was asked may have been done")
+                result = RequestTimedOut(
+                    "the response did not fit in the send queue; the request may have taken effect"
+                )
         if not isinstance(result, FlyqError):
-            _log.error("call %d of broker %d failed", method, peer, exc_info=result)
-            result = FlyqError(f"{type(result).__name__}: the log of broker {self.me} has the details")
+            _log.error("call %d from broker %d failed", method, peer, exc_info=result)
+            result = FlyqError(f"{type(result).__name__}: see the log of broker {self.me} for details")
         parts = encode_message(PeerKind.ERROR, correlation, method, encode_error(result))
         if not self._transport.send_parts(peer, parts):
             self._transport.disconnect(peer)  # it takes nothing: its calls end as unknown outcomes

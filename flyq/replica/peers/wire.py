@@ -1,9 +1,9 @@
-"""What brokers say to each other, as bytes: replication frames, calls, and their answers; no I/O.
+"""The wire format of inter-broker messages: replication frames, calls and responses.
 
-A message is `kind:u8 correlation:u32 method:u16 head_size:u32 head payload`, big-endian; the payload is the rest. Head
-and payload of a frame are those of `messages.encode_frame`; of a call and its answer, what the method says; the head of
-an error is that of the client protocol's error frames, and it has no payload. Whatever the bytes are, `decode_message`
-returns a message or raises `MalformedFrame`; the payload is a slice of what it was given.
+A message is `kind:u8 correlation:u32 method:u16 head_size:u32 head payload`, big-endian. `messages.encode_frame`
+defines the head and payload of a frame; the method defines those of a call or response. An error has the client
+protocol's error head and no payload. For any input, `decode_message` returns a message whose payload is a slice of the
+input, or raises `MalformedFrame`.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ def encode_message(
     size = sum(map(len, payload))
     if len(head) > MAX_PEER_HEAD or size > MAX_PEER_PAYLOAD:
         raise FrameTooLarge(
-            f"a message between brokers has at most {MAX_PEER_HEAD} bytes and a payload of {MAX_PEER_PAYLOAD}, "
-            f"this one has {len(head)} and {size}"
+            f"an inter-broker message can have at most {MAX_PEER_HEAD} head bytes and {MAX_PEER_PAYLOAD} payload "
+            f"bytes; got {len(head)} and {size}"
         )
     return [_FIXED.pack(kind, correlation, method, len(head)) + head, *payload]
 
@@ -60,14 +60,14 @@ def encode_message(
 def decode_message(data: bytes | memoryview) -> PeerMessage:
     """See the module."""
     if len(data) < _FIXED.size:
-        raise MalformedFrame(f"{len(data)} bytes are no message between brokers")
+        raise MalformedFrame(f"an inter-broker message of {len(data)} bytes has an invalid size")
     number, correlation, method, size = _FIXED.unpack_from(data)
     kind = _KINDS.get(number)
     if kind is None:
-        raise MalformedFrame(f"brokers send no message of kind {number}")
+        raise MalformedFrame(f"unknown inter-broker message kind {number}")
     end = _FIXED.size + size
     if size > MAX_PEER_HEAD or end > len(data):
-        raise MalformedFrame(f"a message of {len(data)} bytes announces a head of {size}")
+        raise MalformedFrame(f"a message of {len(data)} bytes declares a head of {size} bytes")
     if len(data) - end > MAX_PEER_PAYLOAD or (kind == PeerKind.ERROR and len(data) > end):
-        raise MalformedFrame(f"a message of kind {number} has no payload of {len(data) - end} bytes")
+        raise MalformedFrame(f"a message of kind {number} cannot have a payload of {len(data) - end} bytes")
     return PeerMessage(kind, correlation, method, bytes(data[_FIXED.size : end]), memoryview(data)[end:])
