@@ -20,7 +20,7 @@ VERSION = "0.3.17"
 DIGEST = "610ea1af6d5e7f9936e96327ac949bbf000553da093d6b36e6e3cf40b7c616e9"
 """SHA-256 over name and source of every module, in order of the names."""
 
-_ADVICE = f"install an unmodified {LIBRARY}=={VERSION} in a dedicated environment and restart"
+_ADVICE = f"install {LIBRARY}=={VERSION}, unmodified, in a dedicated environment and restart"
 
 
 def library_version() -> str | None:

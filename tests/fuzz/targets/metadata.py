@@ -105,7 +105,7 @@ def _command(data: bytes) -> None:
     machine = MetadataMachine(_CLUSTER)
     machine.image = _READY
     outcome = machine.apply(99, data)
-    assert "a defect of FlyQ" not in str(outcome.reply)
+    assert "a bug in FlyQ" not in str(outcome.reply)
     if machine.image is not _READY:
         machine.restore(machine.snapshot(), 99)
 

@@ -203,7 +203,7 @@ async def test_a_log_with_a_newer_epoch_is_offline_until_the_metadata_catches_up
     (tmp_path / "copy").rename(data / "raft")
     (data / "metadata.accept-older").touch()
     async with running(data) as (broker, client):
-        assert "leader epoch 5, but the metadata only 3" in health(broker)["offline"]
+        assert "leader epoch 5, but the metadata has only reached 3" in health(broker)["offline"]
     async with running(data) as (broker, client):
         assert await send(client, "orders", b"next") == 3
 

@@ -230,7 +230,7 @@ async def test_whole_batches_behind_a_bad_one_are_never_cut_silently() -> None:
         assert fs.file_size(kept) == partition.log.report.cut_bytes
         assert kept in partition.damage
         health = await client.admin.describe_health()
-        assert any("were cut" in reason for reason in health[1])
+        assert any("were truncated" in reason for reason in health[1])
 
 
 async def test_a_folder_that_somebody_removed_can_be_deleted() -> None:

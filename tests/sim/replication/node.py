@@ -433,7 +433,7 @@ class Node:
     def fatal(self, error: FlyqError) -> None:
         """S3: the process ends, and says durably that it may have lost something."""
         self.world.trace("fatal", self.id, error.message)
-        if not isinstance(error, StorageFailed) or "nothing was cut" in error.message or "I8" in error.message:
+        if not isinstance(error, StorageFailed) or "below the high watermark" in error.message or "I8" in error.message:
             raise AssertionError(f"broker {self.id} gave up: {error.message}")
         assert self.manager is not None
         self.fs.heal()

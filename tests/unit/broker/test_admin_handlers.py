@@ -308,7 +308,7 @@ async def test_recovery_is_compare_and_set(
 
 async def test_a_partition_with_a_leader_is_not_recovered(cluster: MetadataCluster, ask: Any) -> None:
     cluster.create()
-    with pytest.raises(e.MetadataConflict, match="nothing is to be recovered"):
+    with pytest.raises(e.MetadataConflict, match="does not need recovery"):
         await ask(RecoverPartitionHandler, recovery(cluster, 1))
 
 

@@ -531,7 +531,7 @@ async def test_a_disk_that_cannot_say_how_full_it_is_takes_no_snapshot_and_stops
     monkeypatch.setattr(disk, "disk_usage", unsure)
     await leader.propose(b"first")
     await group.until(lambda: group.machines[follower.node_id].applied == [b"first"])
-    with pytest.raises(StorageFailed, match="nothing was done"):
+    with pytest.raises(StorageFailed, match="nothing was changed"):
         await follower.take_snapshot()
     for n in range(80):
         await asyncio.gather(*(leader.propose(b"%d.%d" % (n, m)) for m in range(5)))
@@ -552,7 +552,7 @@ async def test_a_loop_that_stood_still_is_told_and_forgiven(group: Group, caplog
     await asyncio.sleep(0.3)
     assert leader.driver.stalls == 1
     assert 0.5 < leader.driver.worst_stall < time.monotonic() - began
-    assert any("stood still" in record.getMessage() for record in caplog.records)
+    assert any("loop stalled" in record.getMessage() for record in caplog.records)
     await leader.propose(b"x")
     assert leader.status().term == term
 

@@ -84,14 +84,14 @@ def test_every_bit_flip_in_the_last_group_cuts_it_or_is_refused() -> None:
 
 
 def test_a_hole_in_the_indexes_is_refused() -> None:
-    with pytest.raises(CorruptState, match="hole"):
+    with pytest.raises(CorruptState, match="has a gap"):
         scan(journal([entry(11), entry(13)]), "journal")
-    with pytest.raises(CorruptState, match="hole"):
+    with pytest.raises(CorruptState, match="has a gap"):
         scan(journal([entry(12)]), "journal")
-    with pytest.raises(CorruptState, match="hole"):
+    with pytest.raises(CorruptState, match="has a gap"):
         scan(journal([entry(11, term=3), entry(12, term=2)]), "journal")
     data = journal([entry(11)])
-    with pytest.raises(CorruptState, match="hole"):
+    with pytest.raises(CorruptState, match="has a gap"):
         scan(data + encode_group(HEADER.salt, len(data), 12), "journal")
 
 

@@ -283,7 +283,6 @@ async def test_an_idle_node_does_not_report_a_stalled_writer(fs: SimFileSystem) 
     async with running(fs, clock=(clock := ManualClock())) as node:
         await propose_all(node, [b"a"])
         await node._writer.call(lambda: None)
-        for _ in range(600):
-            clock.advance(0.1)  # a larger step would count as a paused process
-            node._live().turn()
+        clock.advance(60)
+        node._live().engine.tick()  # the driver would treat the jump as a paused process and reset the stall timer
         assert not node.status().writer_stalled

@@ -359,7 +359,7 @@ async def test_an_only_copy_with_damage_waits_for_an_operator_once(tmp_path: Pat
     file.write_bytes(file.read_bytes().replace(b"second", b"SECOND"))
     begin_life(cluster)
     async with cluster.running() as manager:
-        with pytest.raises(PartitionOffline, match="orders-0 here was damaged, or its disk failed"):
+        with pytest.raises(PartitionOffline, match="orders-0 was damaged, or its disk failed"):
             manager.get(partition)
         state = cluster.image.partition(partition)
         assert state is not None and state.leader is None

@@ -149,7 +149,7 @@ async def test_a_refusal_for_good_is_raised() -> None:
     world = World()
     world.machine.image = world.machine.image.with_feature_level(1, LEVEL + 1)
     world.index = 1
-    with pytest.raises(FlyqError, match=f"speaks feature level {LEVEL}, the cluster is at {LEVEL + 1}"):
+    with pytest.raises(FlyqError, match=f"supports feature level {LEVEL}, but the cluster is at level {LEVEL + 1}"):
         await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
 
 

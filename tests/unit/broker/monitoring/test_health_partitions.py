@@ -97,8 +97,8 @@ def test_leaderless_with_a_live_copy_that_may_lack_records(cluster: MetadataClus
     cluster.fence(second)
     [problem] = judge(cluster)
     assert problem.reason == (
-        "it has no leader, nothing can be read or written: "
-        f"broker {leader} is fenced (not heard of); when it returns the partition has a leader again and no "
+        "it has no leader and cannot be read or written: "
+        f"broker {leader} is fenced (not heard of); when it returns, a leader is elected and no "
         "acknowledged record is lost"
     )
     cluster.register(leader, tried=[], damaged=[(cluster.state().topic_id, 0)])  # a restored backup (B1)
@@ -107,9 +107,9 @@ def test_leaderless_with_a_live_copy_that_may_lack_records(cluster: MetadataClus
     [problem] = judge(cluster)
     gone = " and ".join(f"broker {b} is fenced (not heard of)" for b in (leader, second))
     assert problem.reason == (
-        "it has no leader, nothing can be read or written: no replica is known to hold every acknowledged record; "
-        f"{gone}; what broker {third} still has can be accepted, at the loss of what is missing there "
-        "(flyq admin partitions recover)"
+        "it has no leader and cannot be read or written: no replica is known to hold every acknowledged record; "
+        f"{gone}; to continue with the records that broker {third} still has and lose the rest, run "
+        "`flyq admin partitions recover`"
     )
 
 

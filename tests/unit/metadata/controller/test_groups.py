@@ -259,7 +259,7 @@ def test_o4_a_static_instance_is_taken_over_after_it_left() -> None:
     epoch = cluster.ok(join(instance=b"i"))["epoch"]
     cluster.ok(SetMember(1, G, b"m1", epoch, [(TOPIC, 2)]))
     told = cluster.refused(join(b"m2", instance=b"i"), UnreleasedInstance)
-    assert told.startswith("instance i is member ")
+    assert told.startswith("instance id i is in use by member ")
     epoch = cluster.epoch()
     cluster.ok(RemoveMember(1, G, b"m1", 5, away=True))
     assert cluster.commit(1, seq=1, epoch=epoch, p=2) is UnknownMember

@@ -105,7 +105,7 @@ def test_what_several_brokers_ask_at_the_first_start_is_done_once() -> None:
 def test_security_on_and_off() -> None:
     metadata = Metadata()
     metadata.do(CreateUser("ann", 1, SCRAM))
-    assert "nobody would be left" in metadata.refused(SwitchSecurity(True, SECRET, 2), InvalidRequest)
+    assert "the last super user" in metadata.refused(SwitchSecurity(True, SECRET, 2), InvalidRequest)
     metadata.do(AlterAcls([SUPER]))
     metadata.refused(SwitchSecurity(True, SECRET, 3), InvalidRequest)  # there is no such user
     metadata.do(CreateUser("admin", 1, SCRAM), SwitchSecurity(True, SECRET, 3))

@@ -49,14 +49,14 @@ def test_a_real_conflict_is_cut_by_a_step_of_its_own() -> None:
 def test_a_conflict_at_or_below_the_commit_index_ends_the_process() -> None:
     bench = follower(1, 1, 1)
     bench.append(1, 1, (3, 1), commit=3)
-    with pytest.raises(RaftBroken, match="another entry 3 than the one committed here"):
+    with pytest.raises(RaftBroken, match="conflicts with committed entry 3"):
         bench.append(2, 2, (2, 1), 2)
 
 
 def test_a_refused_place_below_the_commit_index_ends_the_process() -> None:
     bench = follower(1, 1, 1)
     bench.append(1, 1, (3, 1), commit=3)
-    with pytest.raises(RaftBroken, match="another entry 2"):
+    with pytest.raises(RaftBroken, match="conflicts with committed entry 2"):
         bench.append(2, 3, (2, 2))
 
 

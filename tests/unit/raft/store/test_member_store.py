@@ -89,7 +89,7 @@ def test_a_new_member_is_full_and_empty() -> None:
 
 def test_cluster_init_is_done_once() -> None:
     fs = initialised()
-    with pytest.raises(InvalidRequest, match="belongs to a cluster already"):
+    with pytest.raises(InvalidRequest, match="already belongs to a cluster"):
         new(fs).initialise()
 
 
@@ -438,7 +438,7 @@ def test_entries_that_do_not_follow_are_a_defect_and_are_not_written() -> None:
     store, _ = opened(filled(2))
     with pytest.raises(ValueError, match="does not follow"):
         store.execute(append(9, 9))
-    with pytest.raises(ValueError, match="not in the journal"):
+    with pytest.raises(ValueError, match="outside the journal"):
         store.execute(Truncate(0, 0, 9))
 
 

@@ -177,7 +177,7 @@ async def test_a_cut_ends_calls_as_unknown_and_a_late_answer_goes_nowhere(wires:
 
 async def test_no_answer_in_time(wires: Wires) -> None:
     wires.peers.muted.add((2, 1))
-    with pytest.raises(RequestTimedOut, match="may have done"):
+    with pytest.raises(RequestTimedOut, match="may have taken effect"):
         await wires.brokers[1].network.call(2, 1, b"", timeout=0.05)
     assert wires.brokers[1].network.calls_under_way == 0
     wires.peers.muted.clear()
@@ -308,7 +308,7 @@ async def test_calls_served_are_bounded(wires: Wires) -> None:
     ask = memoryview(b"".join(encode_message(PeerKind.CALL, 1, 1, b"")))
     for _ in range(MAX_PEER_CALLS):
         two.network.peer_message(1, ask)
-    with pytest.raises(BrokerBusy, match="nothing was done"):
+    with pytest.raises(BrokerBusy, match="nothing was changed"):
         await wires.brokers[1].network.call(2, 1, b"", timeout=TIMEOUT)
     gate.set()
 
