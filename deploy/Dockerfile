@@ -1,11 +1,11 @@
-# An image with the flyq command. Build it in the repository:
+# Image with the flyq command. Build it from the repository root:
 #
 #   docker build -f deploy/Dockerfile -t flyq .
 #   docker build -f deploy/Dockerfile -t flyq --build-arg BASE=debian-with-python --build-arg WHEELS=wheels .
 #
-# BASE is any image with Python 3.11 or newer and venv. Everything is installed at the versions and with the hashes of
-# requirements.txt. WHEELS is a folder below the build's folder that holds all of it: then nothing is fetched from anywhere.
-# To fill one: pip download --no-deps -d wheels -r deploy/requirements.txt; the same with -r deploy/requirements-build.txt
+# BASE is any image with Python 3.11 or newer and venv. Dependencies are pinned by hash in requirements.txt.
+# For an offline build, set WHEELS to a directory of packages in the build context. Populate it with
+# pip download --no-deps -d wheels -r deploy/requirements.txt, and again with -r deploy/requirements-build.txt.
 ARG BASE=python:3.12-slim
 
 FROM ${BASE} AS build
@@ -28,7 +28,7 @@ USER 10001:10001
 WORKDIR /var/lib/flyq
 VOLUME /var/lib/flyq
 EXPOSE 7171 7172 7173
-# SIGTERM is a clean stop: leaders move to other brokers, everything is flushed
+# SIGTERM shuts down gracefully: leadership moves to other brokers and all data is flushed
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["flyq"]
 CMD ["serve", "-c", "/var/lib/flyq/flyq.toml"]

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# A FlyQ cluster of real broker processes on this machine.
+# Run a FlyQ cluster of local broker processes.
 #
-#   cluster.sh up [--nodes 3] [--dir DIR]     make it if it is not there, start what does not run, wait until it serves;
-#                                             --no-security: a new one asks nobody who he is
-#   cluster.sh down [--dir DIR]               stop all brokers, one after the other; the data stays
+#   cluster.sh up [--nodes 3] [--dir DIR]     create the cluster if needed, start stopped brokers, wait until ready;
+#                                             --no-security creates it without authentication
+#   cluster.sh down [--dir DIR]               stop the brokers one at a time and keep the data
 #   cluster.sh status [--dir DIR]             one line for each node; exit code 10 unless all are ready
 #   cluster.sh logs [N] [--dir DIR]           the last lines of every node's log, or all of node N's
-#   cluster.sh kill N | stop N | start N      SIGKILL; a clean stop; start and wait until it serves
-#   cluster.sh restart-rolling                stop and start one node after the other while the others serve
+#   cluster.sh kill N | stop N | start N      send SIGKILL; shut down gracefully; start and wait until ready
+#   cluster.sh restart-rolling                restart one node at a time while the others serve
 #
-# DIR (default ./flyq-cluster) holds everything: N/flyq.toml, N/data, N/broker.log, N/broker.pid, certificates, client.toml
-# for --config of the command line (with the password of its user admin), and cluster.conf, the ports that were chosen when it was made. It can be removed when the
-# cluster is down. FLYQ names the program when it is neither beside this script's folder (.venv/bin/flyq) nor in PATH.
+# DIR (default ./flyq-cluster) contains N/flyq.toml, N/data, N/broker.log, N/broker.pid, certificates, cluster.conf
+# (the allocated ports) and client.toml (for --config, with the admin password). You can remove it after `down`.
+# Set FLYQ to the flyq executable if it is neither in the repository's .venv/bin nor in PATH.
 set -uo pipefail
 
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd) || exit 1
@@ -33,13 +33,13 @@ find_programs() {
     if [ -z "${FLYQ:-}" ]; then
         if [ -x "$HERE/../.venv/bin/flyq" ]; then FLYQ=$HERE/../.venv/bin/flyq; else FLYQ=flyq; fi
     fi
-    command -v "$FLYQ" >/dev/null || fail 2 "there is no program '$FLYQ': install FlyQ, or name it with FLYQ=/path/to/flyq"
+    command -v "$FLYQ" >/dev/null || fail 2 "cannot find '$FLYQ': install FlyQ, or set FLYQ=/path/to/flyq"
     if [ -x "$HERE/../.venv/bin/python" ]; then PYTHON=$HERE/../.venv/bin/python; else PYTHON=python3; fi
     command -v "$PYTHON" >/dev/null || fail 2 "python3 is needed"
     command -v flock >/dev/null || fail 2 "flock (util-linux) is needed"
 }
 
-# Brokers and the command line are told all by files: settings of the caller's shell are for other clusters.
+# Use only the generated files: the caller's FLYQ_* variables may be for another cluster.
 clean_environment() {
     local name
     for name in $(compgen -e FLYQ_); do unset "$name"; done
@@ -47,12 +47,12 @@ clean_environment() {
 
 # -- the cluster's folder ---------------------------------------------------------------------------------
 
-# One cluster.sh at a time works on a folder. File 9 is closed in everything that is started.
+# Allow one cluster.sh per directory. Child processes close descriptor 9 so that they do not hold the lock.
 lock() {
     exec 9>"$DIR/.lock" || fail 1 "cannot write into $DIR"
     flock -n 9 && return
-    say "another cluster.sh works on $DIR; waiting for it"
-    flock -w "$((READY_SECONDS + STOP_SECONDS))" 9 || fail 1 "it still does; look what it waits for"
+    say "another cluster.sh is using $DIR; waiting for it"
+    flock -w "$((READY_SECONDS + STOP_SECONDS))" 9 || fail 1 "timed out waiting for the other cluster.sh"
 }
 
 read_conf() { # FILE into IDS, CLIENT[N], PEER[N], RAFT[N]
@@ -67,31 +67,31 @@ read_conf() { # FILE into IDS, CLIENT[N], PEER[N], RAFT[N]
     [ ${#IDS[@]} -gt 0 ] || fail 1 "$1 is empty; remove $DIR if it holds nothing that you need"
 }
 
-# cluster.plan becomes cluster.conf when everything is made, and no broker is started before.
+# cluster.plan is renamed to cluster.conf once all files exist; no broker starts before that.
 is_made() { [ -f "$DIR/cluster.conf" ]; }
 
 need_cluster() {
-    is_made || fail 4 "there is no cluster in $DIR; cluster.sh up makes one"
-    case "$COMMAND" in status | logs) ;; *) lock ;; esac # who only looks waits for nobody
+    is_made || fail 4 "there is no cluster in $DIR; create one with cluster.sh up"
+    case "$COMMAND" in status | logs) ;; *) lock ;; esac # read-only commands take no lock
     read_conf "$DIR/cluster.conf"
 }
 
 need_node() { # N
-    case "${1:-}" in '' | *[!0-9]*) fail 2 "which node? one of: ${IDS[*]}" ;; esac
-    [ -n "${CLIENT[$1]:-}" ] || fail 4 "there is no node $1; there are: ${IDS[*]}"
+    case "${1:-}" in '' | *[!0-9]*) fail 2 "specify a node: ${IDS[*]}" ;; esac
+    [ -n "${CLIENT[$1]:-}" ] || fail 4 "there is no node $1; nodes: ${IDS[*]}"
 }
 
 make_cluster() { # COUNT
     local count=$1 ports id brokers=()
     if [ -f "$DIR/cluster.plan" ]; then
-        say "an earlier attempt to make the cluster did not end; beginning again"
+        say "an earlier attempt to create the cluster was interrupted; starting over"
         while read -r id _; do
             case "$id" in '' | *[!0-9]*) ;; *) rm -rf "${DIR:?}/$id" ;; esac
         done <"$DIR/cluster.plan"
         rm -rf "$DIR/.new-cluster" "$DIR/authority.pem" "$DIR/authority.key" "$DIR/client.toml" "$DIR/cluster.plan"
     fi
     if [ -n "$(find "$DIR" -mindepth 1 -maxdepth 1 ! -name .lock ! -name cluster.tmp -print -quit)" ]; then
-        fail 2 "$DIR is not empty and holds no cluster of cluster.sh; choose another --dir"
+        fail 2 "$DIR is not empty and was not created by cluster.sh; choose another --dir"
     fi
     ports=$("$PYTHON" "$HERE/cluster_help.py" ports $((3 * count))) || exit 1
     # shellcheck disable=SC2086
@@ -104,13 +104,13 @@ make_cluster() { # COUNT
     for id in "${IDS[@]}"; do brokers+=("$id@127.0.0.1:${CLIENT[id]}:${PEER[id]}:${RAFT[id]}"); done
     # shellcheck disable=SC2086
     "$FLYQ" admin cluster init $NO_SECURITY --format json --brokers "$(IFS=,; echo "${brokers[*]}")" --dir "$DIR" >/dev/null 9>&- ||
-        fail 1 "the cluster was not made"
+        fail 1 "the cluster was not created"
     mv "$DIR/cluster.plan" "$DIR/cluster.conf" || fail 1 "cannot write into $DIR"
 }
 
 # -- processes --------------------------------------------------------------------------------------------
 
-# Field 22 of /proc/PID/stat, in clock ticks since the machine's start; what is in parentheses may hold anything.
+# Start time in clock ticks since boot (field 22 of /proc/PID/stat). The name in parentheses can contain any character.
 start_of() { # PID
     local stat
     { read -r stat <"/proc/$1/stat"; } 2>/dev/null || return 1
@@ -119,7 +119,7 @@ start_of() { # PID
     [ "$1" != Z ] && printf '%s' "${20}"
 }
 
-# Prints the process of node N if it runs and is ours: as old as the file says, and started with the node's configuration.
+# Print node N's PID if the process has the recorded start time and the node's configuration file.
 process_of() { # N
     local pid start
     { read -r pid start <"$DIR/$1/broker.pid"; } 2>/dev/null || return 1
@@ -129,11 +129,11 @@ process_of() { # N
     printf '%s' "$pid"
 }
 
-# The process writes its own pid before it becomes the broker: whatever happens to us, the file is right.
+# The child writes its own PID before exec, so the file is correct even if this script is killed.
 start_node() { # N
     local pid
     if pid=$(process_of "$1"); then
-        say "node $1 runs already (process $pid)"
+        say "node $1 is already running (process $pid)"
         return
     fi
     rm -f "$DIR/$1/broker.pid"
@@ -155,7 +155,7 @@ start_node() { # N
     fail 1 "node $1 could not be started; see $DIR/$1/broker.log"
 }
 
-# Until the process is gone; 1 when it is not within STOP_SECONDS.
+# Wait for the process to exit; return 1 after STOP_SECONDS.
 wait_gone() { # N
     local end=$((SECONDS + STOP_SECONDS))
     while process_of "$1" >/dev/null; do
@@ -168,12 +168,12 @@ wait_gone() { # N
 stop_node() { # N
     local pid
     if ! pid=$(process_of "$1"); then
-        say "node $1 does not run"
+        say "node $1 is not running"
         return
     fi
     kill -TERM "$pid" && kill -CONT "$pid"
     wait_gone "$1" && return
-    say "node $1 (process $pid) did not stop within $STOP_SECONDS s; cluster.sh kill $1 ends it"
+    say "node $1 (process $pid) did not stop within $STOP_SECONDS s; use cluster.sh kill $1"
     return 1
 }
 
@@ -191,18 +191,18 @@ wait_ready() { # N ...
     return "$code"
 }
 
-# A cluster with a first user speaks TLS.
+# A cluster with an initial user uses TLS.
 find_authority() {
     if grep -q '^first_user' "$DIR/${IDS[0]}/flyq.toml"; then export CLUSTER_AUTHORITY=$DIR/authority.pem; fi
 }
 
-# It names the brokers. A password that was in it is known to nobody else.
+# Recreate a missing client.toml. Its password cannot be recovered.
 write_client() {
     [ -f "$DIR/client.toml" ] && return
     printf '[client]\nbootstrap_servers = "%s"\n' "$(bootstrap)" >"$DIR/client.toml"
     [ -n "${CLUSTER_AUTHORITY:-}" ] || return
     printf 'authority = "authority.pem"\n' >>"$DIR/client.toml"
-    say "client.toml was gone, and with it the password of admin: write user and password of somebody into the new one"
+    say "client.toml was missing and the admin password is lost; add a user and password to the new file"
 }
 
 bootstrap() {
@@ -211,7 +211,7 @@ bootstrap() {
     (IFS=,; echo "${found[*]}")
 }
 
-# `flyq admin cluster health` says so: every replica in sync.
+# Wait until `flyq admin cluster health` reports every replica in sync.
 wait_healthy() {
     local end=$((SECONDS + READY_SECONDS)) why
     until why=$(clean_environment; "$FLYQ" admin cluster health --config "$DIR/client.toml" 2>&1 9>&-); do
@@ -226,7 +226,7 @@ wait_healthy() {
 # -- commands ---------------------------------------------------------------------------------------------
 
 up() {
-    case "$NODES" in 1 | 3 | 5) ;; *) fail 2 "--nodes is 1, 3 or 5, not '$NODES'" ;; esac
+    case "$NODES" in 1 | 3 | 5) ;; *) fail 2 "--nodes must be 1, 3 or 5, not '$NODES'" ;; esac
     mkdir -p "$DIR" || exit 1
     DIR=$(cd "$DIR" && pwd) || exit 1
     lock
@@ -284,27 +284,27 @@ logs() {
 
 kill_node() { # N
     local pid
-    pid=$(process_of "$1") || fail 4 "node $1 does not run"
+    pid=$(process_of "$1") || fail 4 "node $1 is not running"
     kill -KILL "$pid" && wait_gone "$1"
 }
 
 restart_rolling() {
     local id
     for id in "${IDS[@]}"; do
-        wait_healthy || fail $? "the cluster is not healthy: node $id is not stopped"
+        wait_healthy || fail $? "the cluster is not healthy: node $id was not stopped"
         stop_node "$id" || exit
         start_node "$id"
         wait_ready "$id" || exit
         echo "node $id is back"
     done
-    wait_healthy || fail $? "the cluster is not healthy again"
+    wait_healthy || fail $? "the cluster is not healthy after the restart"
 }
 
 DIR=flyq-cluster NODES=3 NODES_GIVEN='' COMMAND='' NODE='' NO_SECURITY=''
 while [ $# -gt 0 ]; do
     case "$1" in
     --dir | --nodes)
-        [ $# -ge 2 ] && [ -n "$2" ] || fail 2 "$1 wants a value"
+        [ $# -ge 2 ] && [ -n "$2" ] || fail 2 "$1 requires a value"
         if [ "$1" = --dir ]; then DIR=$2; else NODES=$2 NODES_GIVEN=yes; fi
         shift
         ;;
@@ -315,22 +315,22 @@ while [ $# -gt 0 ]; do
         usage
         exit 0
         ;;
-    -*) fail 2 "there is no option $1; see cluster.sh --help" ;;
+    -*) fail 2 "unknown option $1; see cluster.sh --help" ;;
     *)
-        if [ -z "$COMMAND" ]; then COMMAND=$1; elif [ -z "$NODE" ]; then NODE=$1; else fail 2 "what is '$1'?"; fi
+        if [ -z "$COMMAND" ]; then COMMAND=$1; elif [ -z "$NODE" ]; then NODE=$1; else fail 2 "unexpected argument '$1'"; fi
         ;;
     esac
     shift
 done
 
 case "$COMMAND" in
-up | down | status | restart-rolling) [ -z "$NODE" ] || fail 2 "$COMMAND is for the whole cluster: what is '$NODE'?" ;;
+up | down | status | restart-rolling) [ -z "$NODE" ] || fail 2 "$COMMAND applies to the whole cluster: unexpected argument '$NODE'" ;;
 logs | kill | stop | start) ;;
 '')
     usage >&2
     exit 2
     ;;
-*) fail 2 "there is no command '$COMMAND'; see cluster.sh --help" ;;
+*) fail 2 "unknown command '$COMMAND'; see cluster.sh --help" ;;
 esac
 find_programs
 if [ "$COMMAND" = up ]; then

@@ -1,11 +1,10 @@
-"""What cluster.sh needs and a shell cannot do well: free ports, and waiting until brokers serve. Standard library only.
+"""Port allocation and readiness checks for cluster.sh. Uses only the standard library.
 
-cluster_help.py ports COUNT
-cluster_help.py wait SECONDS ID@HOST:PORT=PIDFILE ...
-cluster_help.py state HOST:PORT
+    cluster_help.py ports COUNT
+    cluster_help.py wait SECONDS ID@HOST:PORT=PIDFILE ...
+    cluster_help.py state HOST:PORT
 
-CLUSTER_AUTHORITY in the environment names the file of the authority that signs the brokers' certificates; without it
-they are asked in plain text.
+CLUSTER_AUTHORITY names the CA certificate file that verifies the brokers. If it is unset, requests use plaintext.
 """
 
 from __future__ import annotations
@@ -112,7 +111,7 @@ def missing(node: Node, wanted: set[int]) -> str:
     if status != 200:
         return f"not ready: {reasons(body)}"
     lacking = ", ".join(map(str, sorted(wanted - known)))
-    return f"does not know of node {lacking} yet" if lacking else ""
+    return f"does not list node {lacking} yet" if lacking else ""
 
 
 def has_ended(pid_file: Path) -> bool:
@@ -132,11 +131,11 @@ def wait(seconds: float, nodes: list[Node]) -> int:
     long; says which and why."""
     wanted = {node.broker_id for node in nodes}
     deadline = time.monotonic() + seconds
-    left = dict.fromkeys(nodes, "was not asked")
+    left = dict.fromkeys(nodes, "was not checked")
     while True:
         ended = [node for node in left if has_ended(node.pid_file)]
         for node in ended:
-            print(f"cluster.sh: node {node.broker_id} ended", file=sys.stderr)
+            print(f"cluster.sh: node {node.broker_id} exited", file=sys.stderr)
         if ended:
             return 1
         left = {node: why for node in left if (why := missing(node, wanted))}

@@ -1,14 +1,14 @@
-# Three brokers in containers of one machine. In the repository:
+# A three-broker cluster on one machine. From the repository root:
 #
 #   docker build -f deploy/Dockerfile -t flyq .
 #   mkdir flyq-client
-#   docker compose -f deploy/compose.yaml run --rm init      once: identity, certificates, configuration of each broker
+#   docker compose -f deploy/compose.yaml run --rm init      once: creates the cluster ID, certificates and configuration
 #   docker compose -f deploy/compose.yaml up -d
 #   flyq admin cluster health --config flyq-client/client.toml
 #
-# flyq-client/client.toml holds the password of the user admin. Programs on this machine reach the brokers at localhost:7171,
-# :7271 and :7371. For programs elsewhere, or in containers of the same network, say where that is, already to init:
-# FLYQ_ADVERTISE=this-machine.example. FLYQ_CLIENT is another folder than ./flyq-client, FLYQ_IMAGE another image.
+# flyq-client/client.toml contains the admin password. Local clients connect to localhost:7171, :7271 and :7371.
+# For remote clients or other containers, set FLYQ_ADVERTISE=this-machine.example for both init and up.
+# FLYQ_CLIENT overrides ./flyq-client, and FLYQ_IMAGE overrides the image.
 x-broker: &broker
   image: ${FLYQ_IMAGE:-flyq}
   restart: unless-stopped # on-failure would leave a cluster down after an orderly restart of its machine

@@ -1,5 +1,6 @@
-"""What the dashboards in deploy/grafana show, a few lines for each panel; `write_dashboards` makes JSON of it. In
-expressions `@` is the choice that is made at the top of the dashboard.
+"""Panel definitions for deploy/grafana; `write_dashboards` converts them to JSON.
+
+In expressions, `@` expands to the label filters selected by the dashboard variables.
 """
 
 from __future__ import annotations
@@ -60,28 +61,28 @@ CLUSTER = Dashboard(
     "FlyQ: cluster",
     {},
     (
-        stat("Brokers", "min(flyq_cluster_brokers{@})", "That take part, as the broker sees it that sees fewest", None),
+        stat("Brokers", "min(flyq_cluster_brokers{@})", "Lowest live broker count reported by any broker", None),
         stat(
             "Brokers missing",
             "max(flyq_cluster_brokers_configured{@}) - min(flyq_cluster_brokers{@})",
-            "Of those that there should be",
+            "Configured brokers that are not live",
         ),
         stat(
-            "Without a leader",
+            "Leaderless partitions",
             "sum(max by (cluster) (flyq_partitions_leaderless{@}))",
-            "Partitions that nobody can read or write",
+            "Partitions that cannot be read or written",
         ),
         stat(
-            "Refusing acks=all",
+            "Under min ISR",
             "sum(max by (cluster) (flyq_partitions_under_min_isr{@}))",
             "Partitions with fewer replicas in sync than min.insync.replicas",
         ),
         stat(
             "Under-replicated",
             "sum(max by (cluster) (flyq_partitions_under_replicated{@}))",
-            "Partitions that lack a replica",
+            "Partitions with an out-of-sync replica",
         ),
-        stat("Reasons for concern", "count(flyq_health_problems{@} > 0) or vector(0)", "See the table below"),
+        stat("Health problems", "count(flyq_health_problems{@} > 0) or vector(0)", "See the table below"),
         Panel("Records written", {"{{cluster}}": rate("flyq_topic_received_records_total", "cluster")}, RATE),
         Panel(
             "Bytes",
@@ -92,10 +93,10 @@ CLUSTER = Dashboard(
             BYTES_RATE,
         ),
         Panel(
-            "Time to produce",
+            "Produce latency",
             {"{{instance}}": p99("flyq_request_duration_seconds", "instance", ',api="produce",stage="total"')},
             SECONDS,
-            text="One request of a hundred takes longer",
+            text="99th percentile",
             bad=0.1,
         ),
         Panel("Requests", {"{{api}}": rate("flyq_requests_total", "api")}, RATE),
@@ -103,31 +104,29 @@ CLUSTER = Dashboard(
             "Errors",
             {
                 "{{api}} {{error}}": rate("flyq_requests_total", "api, error", ',error!="0"'),
-                "{{api}} {{error}} in part": rate("flyq_request_item_errors_total", "api, error"),
+                "{{api}} {{error}} (partial)": rate("flyq_request_item_errors_total", "api, error"),
             },
             RATE,
-            text="By their codes; docs/reference/protocol.md says what they mean",
+            text="By error code; see docs/reference/protocol.md",
         ),
         Panel(
-            "Groups that are late",
+            "Consumer time lag",
             {"{{group}}": "topk(10, max by (group) (flyq_consumer_group_lag_seconds{@}))"},
             SECONDS,
             text="Age of the next record to read",
             bad=300,
         ),
         table(
-            "What needs attention",
+            "Health problems by broker",
             "max by (instance, code) (flyq_health_problems{@}) > 0",
             "docs/runbook.md has an entry for each code",
         ),
-        table(
-            "Partitions with a problem", worst("topic, partition, kind", "flyq_partition_problem"), "From flyq exporter"
-        ),
+        table("Unhealthy partitions", worst("topic, partition, kind", "flyq_partition_problem"), "From flyq exporter"),
         Panel(
             "Replicas",
             {
-                "fell out of sync": "sum(increase(flyq_isr_shrinks_total{@}[$__rate_interval]))",
-                "came back": "sum(increase(flyq_isr_expands_total{@}[$__rate_interval]))",
+                "ISR shrinks": "sum(increase(flyq_isr_shrinks_total{@}[$__rate_interval]))",
+                "ISR expansions": "sum(increase(flyq_isr_expands_total{@}[$__rate_interval]))",
             },
         ),
     ),
@@ -154,28 +153,28 @@ TOPICS = Dashboard(
             "Size",
             {"{{topic}}": total("topic", "flyq_partition_log_size_bytes")},
             BYTES,
-            text="On all brokers together",
+            text="Total across all brokers",
         ),
-        Panel("Segments", {"{{topic}}": total("topic", "flyq_partition_segments")}, text="On all brokers together"),
+        Panel("Segments", {"{{topic}}": total("topic", "flyq_partition_segments")}, text="Total across all brokers"),
         Panel(
             "Leaders",
             {"{{instance}}": total("instance", "flyq_partition_is_leader")},
-            text="Partitions that each broker leads",
+            text="Leaders per broker",
         ),
         Panel(
-            "Followers behind",
+            "Follower lag",
             {"{{topic}} on {{follower}}": worst("topic, follower", "flyq_follower_lag_records")},
-            text="Records that the worst partition lacks",
+            text="Largest partition lag, in records",
         ),
         Panel(
-            "Followers late",
+            "Follower time lag",
             {"{{topic}} on {{follower}}": worst("topic, follower", "flyq_follower_lag_seconds")},
             SECONDS,
-            text="Since when they lack something",
+            text="Time since the follower was last caught up",
             bad=10,
         ),
         Panel(
-            "Index not up to date",
+            "Index staleness",
             {"{{topic}} {{index}}": worst("topic, index", "flyq_index_staleness_seconds")},
             SECONDS,
             bad=600,
@@ -183,13 +182,13 @@ TOPICS = Dashboard(
         Panel(
             "Index density",
             {"{{topic}} {{index}}": "avg by (topic, index) (flyq_index_density{@})"},
-            text="Entries for each MiB of log",
+            text="Entries per MiB of log",
         ),
         Panel(
-            "Not compacted",
+            "Compaction backlog",
             {"{{topic}}": worst("topic", "flyq_compaction_dirty_ratio")},
             SHARE,
-            text="Of compacted topics",
+            text="Compacted topics only",
         ),
     ),
 )
@@ -199,14 +198,14 @@ BROKERS = Dashboard(
     "FlyQ: brokers, metadata and disks",
     {"instance": "flyq_build_info"},
     (
-        table("Brokers", "flyq_build_info{@}", "And their versions"),
-        Panel("Running for", {"{{instance}}": "time() - process_start_time_seconds{@}"}, SECONDS),
+        table("Brokers", "flyq_build_info{@}", "Broker versions"),
+        Panel("Uptime", {"{{instance}}": "time() - process_start_time_seconds{@}"}, SECONDS),
         Panel("Connections", {"{{instance}} {{kind}}": "flyq_connections{@}"}),
         Panel(
-            "Processor",
+            "CPU",
             {"{{instance}}": "rate(process_cpu_seconds_total{@}[$__rate_interval])"},
             SHARE,
-            text="Of one core",
+            text="Fraction of one core",
         ),
         Panel(
             "Memory",
@@ -217,50 +216,50 @@ BROKERS = Dashboard(
             BYTES,
         ),
         Panel(
-            "Event loop late",
+            "Event loop lag",
             {"{{instance}}": p99("flyq_event_loop_lag_seconds", "instance")},
             SECONDS,
-            text="One timer of a hundred is later",
+            text="99th percentile",
             bad=0.05,
         ),
         Panel(
-            "Time by stage of producing",
+            "Produce latency by stage",
             {"{{stage}}": p99("flyq_request_duration_seconds", "stage", ',api="produce"')},
             SECONDS,
-            text="One request of a hundred takes longer",
+            text="99th percentile",
         ),
         Panel(
             "Garbage collection",
             {"{{instance}}": rate("flyq_gc_pause_seconds_sum", "instance")},
             SHARE,
-            text="Share of the time",
+            text="Fraction of elapsed time",
             bad=0.01,
         ),
         Panel(
             "Open files",
             {"{{instance}}": "process_open_fds{@} / process_max_fds{@}"},
             SHARE,
-            text="Of those that may be open",
+            text="Fraction of the open file limit",
             bad=0.8,
         ),
         Panel("Disk free", {"{{instance}}": "flyq_disk_free_bytes{@} / flyq_disk_total_bytes{@}"}, SHARE),
         Panel(
-            "Flushes of logs",
+            "Log flush latency",
             {"{{instance}}": p99("flyq_log_fsync_duration_seconds", "instance")},
             SECONDS,
-            text="One of a hundred takes longer",
+            text="99th percentile",
             bad=0.25,
         ),
         Panel(
-            "Flushes of the metadata",
+            "Metadata flush latency",
             {"{{instance}}": p99("flyq_raft_journal_fsync_duration_seconds", "instance")},
             SECONDS,
-            text="One of a hundred takes longer",
+            text="99th percentile",
             bad=0.1,
         ),
-        Panel("Leads the metadata", {"{{instance}}": "flyq_raft_is_leader{@}"}),
+        Panel("Active controller", {"{{instance}}": "flyq_raft_is_leader{@}"}),
         Panel(
-            "Metadata entries behind",
+            "Metadata lag",
             {
                 "{{peer}}": worst("peer", "flyq_raft_follower_lag_entries"),
                 "{{instance}} to apply": "flyq_raft_commit_index{@} - flyq_raft_applied_index{@}",
@@ -282,16 +281,16 @@ GROUPS = Dashboard(
     {"group": "flyq_consumer_group_members"},
     (
         Panel(
-            "Late",
+            "Time lag",
             {"{{group}}": worst("group", "flyq_consumer_group_lag_seconds")},
             SECONDS,
             text="Age of the next record to read",
             bad=300,
         ),
         Panel(
-            "Behind",
+            "Lag",
             {"{{group}}": "sum by (group) (max by (group, topic, partition) (flyq_consumer_group_lag{@}))"},
-            text="Records that are not committed",
+            text="Consumer lag in records",
         ),
         Panel(
             "Committed",
@@ -306,14 +305,14 @@ GROUPS = Dashboard(
         ),
         Panel("Members", {"{{group}}": worst("group", "flyq_consumer_group_members")}),
         Panel(
-            "Partitions shared out anew",
+            "Rebalances",
             {"{{group}}": "sum by (group) (increase(flyq_consumer_group_rebalances_total{@}[$__rate_interval]))"},
         ),
         table("State", worst("group, state", "flyq_consumer_group_state"), ""),
         table(
             "Partitions",
             "topk(100, max by (group, topic, partition) (flyq_consumer_group_lag{@}))",
-            "The hundred with the largest lag",
+            "Top 100 by lag",
         ),
     ),
 )

@@ -1,6 +1,6 @@
-# What somebody should hear of. `runbook` says what to do; severities: critical = now, warning = today.
-# Lag that grows without a commit needs flyq exporter, all else only the brokers. Names of topics that must never be silent
-# belong into FlyqTopicSilent.
+# Alert rules. `runbook` links to the fix. Severities: critical = act now, warning = act today.
+# Detecting lag that grows without commits requires flyq exporter; other conditions need only the brokers.
+# List topics that must always receive records in FlyqTopicSilent.
 groups:
   - name: flyq-cluster
     rules:
@@ -9,7 +9,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
           description: "Prometheus has not been able to read the metrics of {{ $labels.instance }} ({{ $labels.job }}) for a minute."
           runbook: docs/runbook.md#broker-unreachable
 
@@ -18,8 +18,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No broker of {{ $labels.cluster }} answers the exporter"
-          description: "The exporter at {{ $labels.instance }} finds no broker: either all are down, or it cannot reach them."
+          summary: "The exporter cannot reach any broker of {{ $labels.cluster }}"
+          description: "All brokers are down or unreachable from the exporter at {{ $labels.instance }}."
           runbook: docs/runbook.md#bootstrap-unreachable
 
       - alert: FlyqBrokersMissing
@@ -27,8 +27,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Only {{ $value }} brokers take part in {{ $labels.cluster }}"
-          description: "A broker is down or cut off. Everything goes on, with less to lose: the next one may be one too many."
+          summary: "Only {{ $value }} brokers are live in {{ $labels.cluster }}"
+          description: "A broker is down or disconnected. Another failure may make the cluster unavailable."
           runbook: docs/runbook.md#broker-fenced
 
       - alert: FlyqHealthProblem
@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} needs attention: {{ $labels.code }}"
-          description: "flyq admin cluster health and flyq doctor say more."
+          description: "Run flyq admin cluster health or flyq doctor for details."
           runbook: docs/runbook.md#{{ $labels.code }}
 
   - name: flyq-partitions
@@ -48,7 +48,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.cluster }} have no leader"
-          description: "Nobody can write to them or read them. flyq admin partitions list --unavailable names them."
+          description: "They cannot be read or written. List them with flyq admin partitions list --unavailable."
           runbook: docs/runbook.md#leaderless
 
       - alert: FlyqPartitionsUnderMinIsr
@@ -57,7 +57,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.cluster }} refuse acks=all"
-          description: "Fewer replicas are in sync than min.insync.replicas. flyq admin partitions list --under-min-isr names them."
+          description: "Fewer replicas are in sync than min.insync.replicas. See flyq admin partitions list --under-min-isr."
           runbook: docs/runbook.md#under-min-isr
 
       - alert: FlyqPartitionsUnderReplicated
@@ -65,24 +65,24 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.cluster }} lack a replica"
-          description: "A broker is away or cannot keep up. flyq admin partitions list --under-replicated names them."
+          summary: "{{ $value }} partitions of {{ $labels.cluster }} are under-replicated"
+          description: "A broker is down or cannot keep up. See flyq admin partitions list --under-replicated."
           runbook: docs/runbook.md#under-replicated
 
       - alert: FlyqCorruptBatches
         expr: sum by (cluster, instance) (increase(flyq_corrupt_batches_total[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has found damaged records"
-          description: "Batches read from its disk do not have their checksum. Other replicas have them; the disk is not to be trusted."
+          summary: "{{ $labels.instance }} found corrupt record batches"
+          description: "Batches read from disk failed their checksum. Check the disk; other replicas hold the same records."
           runbook: docs/runbook.md#damaged-data
 
       - alert: FlyqDamagedCopies
         expr: sum by (cluster, instance) (increase(flyq_log_damaged_copies_total[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has found damaged copies of partitions"
-          description: "They are set aside and fetched anew from other replicas. The disk is not to be trusted."
+          summary: "{{ $labels.instance }} found corrupt replicas"
+          description: "They are quarantined and fetched again from other replicas. Check the disk."
           runbook: docs/runbook.md#damaged-data
 
       - alert: FlyqIndexStale
@@ -91,7 +91,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Index {{ $labels.index }} of {{ $labels.topic }} is {{ $value | humanizeDuration }} behind"
-          description: "Look-ups and seeks are slower there, never wrong. flyq admin indexes describe {{ $labels.topic }} says why."
+          description: "Lookups and seeks are slower but correct. See flyq admin indexes describe {{ $labels.topic }}."
           runbook: docs/runbook.md#index-stale
 
       - alert: FlyqTopicSilent
@@ -110,16 +110,16 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} brokers of {{ $labels.cluster }} lead the metadata, not one"
-          description: "Without one no leader is elected and no topic changed; partitions that have a leader go on."
+          summary: "{{ $value }} active controllers in {{ $labels.cluster }}; expected one"
+          description: "Leader elections and topic changes need a controller. Partitions that have a leader remain available."
           runbook: docs/runbook.md#no-controller
 
       - alert: FlyqMetadataLeaderChanges
         expr: max by (cluster) (increase(flyq_raft_leader_changes_total[10m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "The metadata of {{ $labels.cluster }} changed its leader {{ $value | humanize }} times in ten minutes"
-          description: "Links between brokers are cut now and then, or disks or processors are too slow for their heartbeats."
+          summary: "The controller of {{ $labels.cluster }} changed {{ $value | humanize }} times in ten minutes"
+          description: "Inter-broker connections are unstable, or slow disks or CPUs are delaying heartbeats."
           runbook: docs/runbook.md#no-controller
 
   - name: flyq-requests
@@ -129,8 +129,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One produce request of a hundred to {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
-          description: "The dashboard of brokers shows which stage takes the time."
+          summary: "Produce p99 latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "The brokers dashboard shows the latency of each stage."
           runbook: docs/runbook.md#slow-requests
 
       - alert: FlyqRequestErrors
@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.api }} requests to {{ $labels.cluster }} fail"
-          description: "The label `error` of flyq_requests_total has the codes; docs/reference/protocol.md says what they mean."
+          description: "See the `error` label of flyq_requests_total and the error codes in docs/reference/protocol.md."
           runbook: docs/runbook.md#request-errors
 
       - alert: FlyqPartitionErrors
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.api }} requests to {{ $labels.cluster }} fail for some of their partitions or topics"
-          description: "The label `error` of flyq_request_item_errors_total has the codes; docs/reference/protocol.md says what they mean."
+          description: "See the `error` label of flyq_request_item_errors_total and the error codes in docs/reference/protocol.md."
           runbook: docs/runbook.md#request-errors
 
       - alert: FlyqAuthFailures
@@ -156,8 +156,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} attempts a second are turned away from {{ $labels.cluster }} ({{ $labels.reason }})"
-          description: "Somebody tries what is not allowed, or a program is set up wrongly. The brokers' logs name the addresses."
+          summary: "{{ $value | humanize }} access attempts per second are rejected by {{ $labels.cluster }} ({{ $labels.reason }})"
+          description: "A client is misconfigured or attempting unauthorized access. The broker logs show its address."
           runbook: docs/runbook.md#auth-failures
 
   - name: flyq-machines
@@ -167,7 +167,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One flush of a hundred on {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
+          summary: "Fsync p99 latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: "Producers with acks=all wait for flushes."
           runbook: docs/runbook.md#slow-fsync
 
@@ -177,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
-          description: "When it is full, producing is refused."
+          description: "Produce requests are rejected when the disk is full."
           runbook: docs/runbook.md#disk-full
 
       - alert: FlyqDiskFullSoon
@@ -185,8 +185,8 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full in less than four hours"
-          description: "If it goes on as in the last hour. When it is full, producing is refused."
+          summary: "The disk of {{ $labels.instance }} will be full within four hours"
+          description: "Projected from the last hour. Produce requests are rejected when the disk is full."
           runbook: docs/runbook.md#disk-full
 
       - alert: FlyqEventLoopLag
@@ -194,8 +194,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} gets too little processor time"
-          description: "One timer of a hundred ran {{ $value | humanizeDuration }} late; every request waits as long."
+          summary: "{{ $labels.instance }} is short of CPU"
+          description: "Event loop lag p99 is {{ $value | humanizeDuration }}, which delays every request."
           runbook: docs/runbook.md#event-loop-lag
 
   - name: flyq-groups
@@ -206,7 +206,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}"
-          description: "So long ago the next record was written that it has to read."
+          description: "This is the age of the next record that the group will consume."
           runbook: docs/runbook.md#consumer-lag
 
       - alert: FlyqGroupStuck
@@ -219,7 +219,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.consumergroup }} has committed nothing in {{ $value }} partitions of {{ $labels.topic }} for ten minutes"
-          description: "Records come, and it does not get on: a consumer hangs, or fails at the same record again and again."
+          description: "Records are arriving but the group makes no progress: a consumer is stuck or keeps failing on one record."
           runbook: docs/runbook.md#consumer-lag
 
       - alert: FlyqGroupWithoutMembers
@@ -229,6 +229,6 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Nobody works in group {{ $labels.group }}, and {{ $value }} records wait for it"
-          description: "Its consumers are down. If it is not needed any more: flyq admin groups delete."
+          summary: "Group {{ $labels.group }} has no members and a lag of {{ $value }} records"
+          description: "Start its consumers, or remove an unused group with flyq admin groups delete."
           runbook: docs/runbook.md#consumer-lag

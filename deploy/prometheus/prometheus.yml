@@ -1,5 +1,5 @@
-# Prometheus over a cluster of three brokers and its exporter; docs/operations/monitoring.md has the rest.
-# Put your addresses in place of localhost. A second cluster gets jobs of its own with another label `cluster`.
+# Scrapes three brokers and the exporter; see docs/operations/monitoring.md.
+# Replace localhost with your addresses. Give each further cluster its own jobs and `cluster` label.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -9,7 +9,7 @@ rule_files:
 
 scrape_configs:
   - job_name: flyq
-    # A cluster with access control, as every new one is, wants these three; docs/operations/monitoring.md makes the token.
+    # Required with access control (the default). docs/operations/monitoring.md shows how to create the token.
     # scheme: https
     # tls_config: {ca_file: authority.pem}
     # authorization: {credentials_file: flyq.token}
@@ -23,7 +23,7 @@ scrape_configs:
       - targets: ["localhost:9308"]
         labels: {cluster: flyq}
     metric_relabel_configs:
-      # Brokers tell these, too: sums would count them twice. Without the job above take this out.
+      # Brokers also export these, so sums would count them twice. Remove this rule if you do not scrape the brokers.
       - source_labels: [__name__]
         regex: flyq_(build_info|cluster_.+|partitions_.+|partition_(log_.+|high_watermark)|consumer_group_(lag|lag_seconds|members|state))
         action: drop

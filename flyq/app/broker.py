@@ -1,6 +1,4 @@
-"""A whole broker in one process: the core, its port, and the configuration that shapes both. `flyq dev`, `flyq serve`
-and tests use the same object.
-"""
+"""Assemble a broker and its listener from the configuration. Used by `flyq dev`, `flyq serve` and tests."""
 
 from __future__ import annotations
 

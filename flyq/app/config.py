@@ -1,7 +1,7 @@
-"""The configuration of a broker and of the command line: structs, the table of keys, and where values come from.
+"""Broker and CLI configuration: sections, keys and loading.
 
-Precedence: flag, then `FLYQ_SECTION__KEY`, then the file (`flyq.toml`), then the default. `load_settings` keeps the
-origin of every value, so that `flyq config show` can say why it is what it is.
+Precedence: flag, `FLYQ_SECTION__KEY`, file (`flyq.toml`), default. `load_settings` records the origin of each
+value for `flyq config show`.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _DAY = 86_400_000
 _PREFIX = "FLYQ_"
 _MAX_FILE = MIB
 _SHORT = {"FLYQ_BOOTSTRAP_SERVERS": "client.bootstrap_servers"}
-"""Short names for what is set most; they count before the long ones."""
+"""Aliases for common settings; they take precedence over the full names."""
 
 
 class BrokerSection(msgspec.Struct, frozen=True):
@@ -151,12 +151,12 @@ class BrokerConfig(msgspec.Struct, frozen=True):
         """Raise `ConfigError` for combinations that must not be started."""
         listen = self.listen
         if bool(listen.certificate) != bool(listen.key):
-            raise ConfigError("listen.certificate and listen.key belong together: set both, or none for plain text")
+            raise ConfigError("listen.certificate and listen.key must be set together; omit both for plaintext")
         if not listen.certificate and not listen.insecure and not is_loopback(listen.host):
             raise ConfigError(
-                f"listen.host is {listen.host}, which other machines can reach, and connections are plain text; set "
-                "listen.certificate and listen.key, listen on 127.0.0.1, or say --insecure (listen.insecure = true) if "
-                "the network itself is trusted"
+                f"listen.host is {listen.host}, which other machines can reach, and TLS is off; set "
+                "listen.certificate and listen.key, listen on 127.0.0.1, or pass --insecure (listen.insecure = true) "
+                "on a trusted network"
             )
         check_cluster(self.broker.id, self.broker.cluster_id, self.cluster, self.peer)
 
@@ -174,90 +174,92 @@ _PORT = integer(0, 65_535)
 _TIMEOUT = duration(1, _DAY)
 
 KEYS: dict[str, Key] = {
-    "broker.id": Key(integer(0, 2**31 - 1), "number of this broker in the cluster"),
-    "broker.data_dir": Key(text(), "folder that holds everything the broker keeps"),
-    "broker.cluster_id": Key(text(100), "identity of the cluster; empty = made at the first start"),
-    "broker.rack": Key(text(100), "failure zone of this broker"),
-    "broker.shutdown_timeout_ms": Key(_TIMEOUT, "longest time that a stop waits for requests under way"),
+    "broker.id": Key(integer(0, 2**31 - 1), "ID of this broker in the cluster"),
+    "broker.data_dir": Key(text(), "directory for all broker data"),
+    "broker.cluster_id": Key(text(100), "cluster ID; empty = generated at first start"),
+    "broker.rack": Key(text(100), "rack or availability zone of this broker"),
+    "broker.shutdown_timeout_ms": Key(_TIMEOUT, "maximum time to wait for in-flight requests at shutdown"),
     "broker.first_user": Key(
-        text(), "file of a new cluster's first user, who may do everything; empty = nobody is asked who he is"
+        text(), "credentials file for a new cluster's initial superuser; empty = no authentication"
     ),
     "listen.host": Key(bind_host, "address to listen on"),
-    "listen.port": Key(_PORT, "port for clients; 0 = any free one"),
-    "listen.advertise": Key(address, "host:port told to clients; empty = the address that they connected to"),
+    "listen.port": Key(_PORT, "client port; 0 = any free port"),
+    "listen.advertise": Key(address, "host:port advertised to clients; empty = the address that they connected to"),
     "listen.names": Key(host_names, "host names that clients may use, in addition to those in the certificate"),
-    "listen.insecure": Key(boolean, "allow plain text on an address that other machines can reach"),
-    "listen.certificate": Key(text(), "file of the certificate that clients are shown (PEM); empty = plain text"),
-    "listen.key": Key(text(), "file of its private key (PEM)"),
+    "listen.insecure": Key(boolean, "allow plaintext on a non-loopback address"),
+    "listen.certificate": Key(text(), "listener certificate file (PEM); empty = plaintext"),
+    "listen.key": Key(text(), "private key file for the certificate (PEM)"),
     "listen.client_authority": Key(
-        text(), "file of the authority of clients' certificates (PEM); empty = not asked for"
+        text(), "CA file that verifies client certificates (PEM); empty = do not request them"
     ),
     "listen.principals": Key(
-        certificate_rules, "which user a client's certificate stands for; the first rule that fits"
+        certificate_rules, "rules that map a client certificate to a user; the first match applies"
     ),
-    "listen.session_ms": Key(duration(1_000, _DAY), "time after which a connection shows its password again"),
+    "listen.session_ms": Key(duration(1_000, _DAY), "time after which a connection must reauthenticate"),
     "cluster.brokers": Key(
-        members, "all brokers, this one too, the same list on each: id@host:peer_port:raft_port; empty = it is alone"
+        members,
+        "all brokers, including this one, as id@host:peer_port:raft_port; identical on every broker; empty = "
+        "standalone",
     ),
-    "peer.host": Key(bind_host, "address on which the other brokers reach this one"),
-    "peer.port": Key(_PORT, "port for replication and calls of other brokers"),
-    "peer.raft_port": Key(_PORT, "port for the metadata's consensus"),
-    "peer.authority": Key(text(), "file of the cluster's authority (PEM)"),
-    "peer.certificate": Key(text(), "file of this broker's certificate (PEM)"),
-    "peer.key": Key(text(), "file of this broker's private key (PEM)"),
-    "peer.tls": Key(boolean, "brokers show each other certificates; false = plain text"),
-    "peer.insecure": Key(boolean, "allow plain text between brokers on an address that other machines can reach"),
+    "peer.host": Key(bind_host, "address to listen on for inter-broker connections"),
+    "peer.port": Key(_PORT, "port for replication and inter-broker requests"),
+    "peer.raft_port": Key(_PORT, "port for the metadata quorum (Raft)"),
+    "peer.authority": Key(text(), "cluster CA certificate file (PEM)"),
+    "peer.certificate": Key(text(), "this broker's certificate file (PEM)"),
+    "peer.key": Key(text(), "this broker's private key file (PEM)"),
+    "peer.tls": Key(boolean, "use mutual TLS between brokers; false = plaintext"),
+    "peer.insecure": Key(boolean, "allow plaintext between brokers on a non-loopback address"),
     "peer.catch_up_bytes_per_second": Key(
-        size(0, 64 * GIB), "most that is sent in a second to replicas that are not in sync, all together; 0 = no limit"
+        size(0, 64 * GIB), "maximum total bytes per second sent to out-of-sync replicas; 0 = no limit"
     ),
     **topic_default_keys(),
-    "limits.max_connections": Key(integer(1, 1_000_000), "connections at once"),
-    "limits.connection_byte_budget": Key(size(MIB, 64 * GIB), "bytes of all unfinished requests together"),
+    "limits.max_connections": Key(integer(1, 1_000_000), "maximum concurrent connections"),
+    "limits.connection_byte_budget": Key(size(MIB, 64 * GIB), "maximum total size of in-flight requests"),
     "limits.hello_timeout_ms": Key(_TIMEOUT, "time in which a connection must send its first request"),
-    "storage.open_segment_files": Key(integer(16, 1_000_000), "closed segments whose file stays open"),
-    "storage.flush_threads": Key(integer(1, 64), "threads that force written data to disk"),
+    "storage.open_segment_files": Key(integer(16, 1_000_000), "maximum sealed segment files kept open"),
+    "storage.flush_threads": Key(integer(1, 64), "number of threads that flush data to disk"),
     "storage.reserve_bytes": Key(
-        size(0, 64 * GIB), "kept free for metadata and deletion when the disk is full (at most a fiftieth of it)"
+        size(0, 64 * GIB), "space reserved for metadata and deletions when the disk is full (at most 2% of the disk)"
     ),
-    "storage.housekeeping_interval_ms": Key(_TIMEOUT, "pause between two rounds of retention"),
+    "storage.housekeeping_interval_ms": Key(_TIMEOUT, "interval between retention checks"),
     "storage.compaction_bytes_per_second": Key(
-        size(0, 64 * GIB), "most that compaction reads and writes in a second; 0 = no limit"
+        size(0, 64 * GIB), "maximum compaction I/O in bytes per second; 0 = no limit"
     ),
     "storage.compaction_key_bytes": Key(
-        size(LEAST_COMPACTION_KEY_BYTES, 64 * GIB), "memory for the keys of a compaction, about 21 bytes each"
+        size(LEAST_COMPACTION_KEY_BYTES, 64 * GIB), "memory for the compaction key map, about 21 bytes per key"
     ),
     "storage.secondary_index_bytes_per_second": Key(
-        size(0, 64 * GIB), "most that building secondary indexes reads and writes in a second; 0 = no limit"
+        size(0, 64 * GIB), "maximum I/O for building secondary indexes, in bytes per second; 0 = no limit"
     ),
     "storage.secondary_index_memory": Key(
-        size(0, 64 * GIB), "what secondary indexes keep in memory before they write it down"
+        size(0, 64 * GIB), "memory that buffers secondary index entries before they are written"
     ),
     "storage.scrub_interval_ms": Key(
-        duration(0, 365 * _DAY), "time in which every sealed segment is read once, to find damage; 0 = never"
+        duration(0, 365 * _DAY), "period in which every sealed segment is scanned for corruption; 0 = never"
     ),
-    "storage.scrub_bytes_per_second": Key(size(0, 64 * GIB), "most that this reads in a second; 0 = no limit"),
+    "storage.scrub_bytes_per_second": Key(
+        size(0, 64 * GIB), "maximum read rate of the corruption scan, in bytes per second; 0 = no limit"
+    ),
     "validation.folder": Key(
-        text(), "folder of NAME.json and NAME.py for json-schema:NAME and python:NAME; the same files on all brokers"
+        text(), "directory with NAME.json for json-schema:NAME and NAME.py for python:NAME; identical on every broker"
     ),
-    "validation.timeout_ms": Key(_TIMEOUT, "longest time that such validators may take for a partition's batches"),
-    "validation.memory": Key(size(64 * MIB, 64 * GIB), "most memory that they may take then"),
-    "telemetry.log_level": Key(choice("debug", "info", "warning", "error"), "least level of log lines"),
-    "telemetry.log_format": Key(choice("text", "json"), "form of log lines"),
+    "validation.timeout_ms": Key(_TIMEOUT, "time limit for schema and Python validators on one partition's batches"),
+    "validation.memory": Key(size(64 * MIB, 64 * GIB), "memory limit for schema and Python validators"),
+    "telemetry.log_level": Key(choice("debug", "info", "warning", "error"), "minimum log level"),
+    "telemetry.log_format": Key(choice("text", "json"), "log format"),
     "telemetry.metrics_per": Key(
-        choice("partition", "topic"), "what has a series of its own in /metrics; `topic` where partitions are too many"
+        choice("partition", "topic"), "granularity of /metrics series; use `topic` if there are many partitions"
     ),
-    "client.bootstrap_servers": Key(text_list, "brokers that the command line asks first: host:port, ..."),
-    "client.client_id": Key(text(255), "name of the command line in the broker's log and metrics"),
-    "client.timeout_ms": Key(_TIMEOUT, "longest time for one command's request"),
-    "client.tls": Key(boolean, "speak TLS with brokers; an authority or a certificate means the same"),
-    "client.authority": Key(
-        text(), "file of the authority that signs brokers' certificates (PEM); empty = the system's"
-    ),
-    "client.certificate": Key(text(), "file of the certificate that brokers are shown (PEM)"),
-    "client.key": Key(text(), "file of its private key (PEM)"),
-    "client.user": Key(text(255), "who you are"),
-    "client.password": Key(text(1000), "the user's password; in a file that others cannot read, or the environment"),
-    "client.token": Key(text(200), "an API token, in place of user and password"),
+    "client.bootstrap_servers": Key(text_list, "bootstrap servers for the CLI: host:port, ..."),
+    "client.client_id": Key(text(255), "client ID of the CLI in broker logs and metrics"),
+    "client.timeout_ms": Key(_TIMEOUT, "timeout for each CLI request"),
+    "client.tls": Key(boolean, "connect with TLS; implied by authority or certificate"),
+    "client.authority": Key(text(), "CA file that verifies broker certificates (PEM); empty = the system trust store"),
+    "client.certificate": Key(text(), "client certificate file (PEM)"),
+    "client.key": Key(text(), "private key file for the certificate (PEM)"),
+    "client.user": Key(text(255), "user name for authentication"),
+    "client.password": Key(text(1000), "password; keep it in a private file or in the environment"),
+    "client.token": Key(text(200), "API token, used instead of user and password"),
 }
 """Every key of `flyq.toml`, by `section.key`."""
 
@@ -326,7 +328,7 @@ def parse_value(origin: str, key: str, value: object) -> Any:
     """The value of `section.key` in the program's form. Raises `ConfigError`."""
     known = KEYS.get(key)
     if known is None:
-        raise ConfigError(f"{origin}: there is no setting {key!r}{_nearest(key)}")
+        raise ConfigError(f"{origin}: unknown setting {key!r}{_nearest(key)}")
     try:
         return known.parse(value)
     except ConfigError as error:
@@ -383,7 +385,7 @@ def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, obje
     for section, content in document.items():
         if not isinstance(content, dict):
             raise ConfigError(
-                f"configuration file {path}: {section!r} stands outside a section; write for example [listen] above it"
+                f"configuration file {path}: {section!r} is outside a section; add a header such as [listen] above it"
             )
         for key, value in content.items():
             if section == "log" and isinstance(value, dict) and value:

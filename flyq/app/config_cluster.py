@@ -1,4 +1,4 @@
-"""The sections `cluster` and `peer`: who the brokers of a cluster are, and how this one meets the others."""
+"""The `cluster` and `peer` sections: cluster membership and inter-broker connections."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def parse_member(text: str) -> Member:
     found = _MEMBER.fullmatch(text.strip())
     if found is None:
         raise ConfigError(
-            f"{text[:100]!r} is not a broker of a cluster; write id@host:peer_port:raft_port, for example "
+            f"{text[:100]!r} is not a valid broker; use id@host:peer_port:raft_port, for example "
             f"1@127.0.0.1:{PEER_PORT}:{RAFT_PORT}"
         )
     try:
@@ -80,10 +80,10 @@ def parse_member(text: str) -> Member:
         raise ConfigError(f"broker {found[1]}: {error.message}") from None
     broker_id, port, raft_port = int(found[1]), int(found[3]), int(found[4])
     if broker_id > MAX_NODE_ID:
-        raise ConfigError(f"{text!r}: a broker's id is from 0 to {MAX_NODE_ID}")
+        raise ConfigError(f"{text!r}: the broker ID must be from 0 to {MAX_NODE_ID}")
     for number in (port, raft_port):
         if not 0 < number <= 65_535:
-            raise ConfigError(f"{text!r}: a port is from 1 to 65535, not {number}")
+            raise ConfigError(f"{text!r}: the port must be from 1 to 65535, not {number}")
     return Member(broker_id, host, port, raft_port)
 
 
@@ -94,7 +94,7 @@ def members(value: object) -> tuple[str, ...]:
     if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
         raise ConfigError(f"must be a list of brokers, id@host:peer_port:raft_port each, not {str(value)[:100]!r}")
     if len(value) > MAX_MEMBERS:
-        raise ConfigError(f"a cluster has {_sizes()} brokers, not {len(value)}")
+        raise ConfigError(f"a cluster must have {_sizes()} brokers, not {len(value)}")
     return tuple(str(parse_member(entry)) for entry in value)
 
 
@@ -105,27 +105,27 @@ def check_cluster(broker_id: int, cluster_id: str, cluster: ClusterSection, peer
     check_membership(broker_id, cluster_id, cluster.members())
     if peer.port == peer.raft_port or not (peer.port and peer.raft_port):
         raise ConfigError(
-            f"peer.port is {peer.port} and peer.raft_port {peer.raft_port}: they must be two ports, and fixed ones, "
-            "because the other brokers dial them"
+            f"peer.port is {peer.port} and peer.raft_port is {peer.raft_port}: they must be different and nonzero, "
+            "because other brokers connect to them"
         )
     if peer.tls:
         missing = [f"peer.{name}" for name in ("authority", "certificate", "key") if not getattr(peer, name)]
         if missing:
             raise ConfigError(
-                f"{', '.join(missing)} must be set: brokers know each other by certificates; flyq admin cluster init "
-                "makes them (peer.tls = false goes without, on loopback only)"
+                f"{', '.join(missing)} must be set: brokers authenticate each other with certificates; create them "
+                "with flyq admin cluster init, or set peer.tls = false (loopback only)"
             )
     elif not peer.insecure and not is_loopback(peer.host):
         raise ConfigError(
-            f"peer.tls is false and peer.host is {peer.host}, which other machines can reach: whoever connects could "
-            "say that it is a broker; use certificates, or say peer.insecure = true if the network itself is trusted"
+            f"peer.tls is false and peer.host is {peer.host}, which other machines can reach: anyone could "
+            "impersonate a broker; use certificates, or set peer.insecure = true on a trusted network"
         )
 
 
 def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member]) -> None:
     """Raise `ConfigError` when these brokers cannot be a cluster that `broker_id` belongs to."""
     if len(known) not in SIZES:
-        raise ConfigError(f"a cluster has {_sizes()} brokers, cluster.brokers names {len(known)}")
+        raise ConfigError(f"a cluster must have {_sizes()} brokers, but cluster.brokers names {len(known)}")
     if broker_id not in known:
         raise ConfigError(f"cluster.brokers names {sorted(known)}, but not this broker: broker.id is {broker_id}")
     taken: dict[tuple[str, int], str] = {}
@@ -137,8 +137,8 @@ def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member]) 
                 raise ConfigError(f"cluster.brokers: {member.host}:{port} is both {other} and {mine}")
     if not cluster_id:
         raise ConfigError(
-            "broker.cluster_id must be set, the same on all brokers: flyq admin cluster init makes one, with "
-            "certificates and configuration for each broker"
+            "broker.cluster_id must be set to the same value on all brokers; flyq admin cluster init generates it, "
+            "with each broker's certificates and configuration"
         )
     if parse_identity(str(Identity(cluster_id, broker_id))) is None:
         raise ConfigError(

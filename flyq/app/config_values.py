@@ -1,7 +1,7 @@
-"""One configuration value: from what a file, an environment variable or a flag holds to what the program uses.
+"""Parsers for configuration values.
 
-TOML gives typed values, the environment and flags give text; both go through the same parsers, so that `"1GiB"`,
-`1073741824` and `FLYQ_...=1GiB` mean the same. Every parser raises `ConfigError` saying what it wants.
+Typed TOML values and strings from the environment or flags share these parsers, so `"1GiB"` and `1073741824` are
+equivalent everywhere. Each parser raises `ConfigError` naming the expected form.
 """
 
 from __future__ import annotations
@@ -191,7 +191,7 @@ def topic_default(key: str) -> Parser:
 def topic_default_keys() -> dict[str, Key]:
     """`log.segment_bytes` and so on: one key for each topic configuration."""
     return {
-        f"log.{field_name(key)}": Key(topic_default(key), f"default of {key}: {known.meaning}")
+        f"log.{field_name(key)}": Key(topic_default(key), f"default for {key}: {known.meaning}")
         for key, known in TOPIC_CONFIG_KEYS.items()
     }
 

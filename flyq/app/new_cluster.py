@@ -1,11 +1,11 @@
-"""A new cluster: its identity, certificates, configuration and first Raft folders, as a plan and on the disk.
+"""Plan and write a new cluster's ID, certificates, configuration and initial Raft state.
 
-DIR/authority.pem, authority.key (0600)      signs brokers' certificates; belongs on no broker
-DIR/client.toml (0600)                       what `--config` of the command line needs; written last
-DIR/<id>/flyq.toml                           `flyq serve -c`; paths in it are relative to it
-DIR/<id>/authority.pem, node.pem, node.key (0600)  for other brokers and for clients
-DIR/<id>/first-user (0600)                   who may do everything; can go when the cluster has started once
-DIR/<id>/data/raft                           the broker's part of the consensus: tells a new disk from a lost one
+DIR/authority.pem, authority.key (0600)            the CA; keep its key off the brokers
+DIR/client.toml (0600)                             CLI settings for `--config`; written last
+DIR/<id>/flyq.toml                                 for `flyq serve -c`; paths are relative to this file
+DIR/<id>/authority.pem, node.pem, node.key (0600)  TLS files for peers and clients
+DIR/<id>/first-user (0600)                         initial superuser; removable after the first start
+DIR/<id>/data/raft                                 Raft state; distinguishes a new broker from a lost disk
 """
 
 from __future__ import annotations
@@ -75,13 +75,13 @@ def parse_broker(text: str) -> NewBroker:
     """`id@host[:client_port[:peer_port[:raft_port]]]`. Raises `UsageError`."""
     found = _BROKER.fullmatch(text)
     if found is None or not found[2]:
-        raise UsageError(f"a broker is id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
+        raise UsageError(f"a broker must be id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
     client, peer, raft = (
         int(given[:6]) if given else default
         for given, default in zip(found.groups()[2:], (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
     )
     if not 0 < client <= 65_535:
-        raise UsageError(f"{text!r}: a port is from 1 to 65535, not {client}")
+        raise UsageError(f"{text!r}: the port must be from 1 to 65535, not {client}")
     try:
         return NewBroker(parse_member(f"{int(found[1])}@{found[2]}:{peer}:{raft}"), client)
     except FlyqError as error:
@@ -101,7 +101,7 @@ def make_plan(
     found = tuple(parse_broker(text) for text in brokers)
     by_id = {broker.member.broker_id: broker.member for broker in found}
     if len(by_id) != len(found):
-        raise UsageError("a broker's id is given twice")
+        raise UsageError("a broker ID is given twice")
     try:
         names = host_names(list(names))
     except FlyqError as error:
@@ -114,12 +114,12 @@ def make_plan(
     taken: set[tuple[str, int]] = {(m.host, port) for m in by_id.values() for port in (m.port, m.raft_port)}
     for broker in found:
         if (broker.member.host, broker.client_port) in taken:
-            raise UsageError(f"{broker.client} is given twice; brokers of one host need ports of their own")
+            raise UsageError(f"{broker.client} is given twice; brokers on the same host need different ports")
         taken.add((broker.member.host, broker.client_port))
     if plan.reachable and not (security or insecure):
         raise UsageError(
-            "without security everybody who reaches a broker can do everything, and other machines can; say --insecure "
-            "if the network itself is trusted"
+            "without security, anyone on the network has full access to the brokers; pass --insecure if the network "
+            "is trusted"
         )
     return plan
 
@@ -130,8 +130,8 @@ def check_free(fs: FileSystem, folder: str, plan: Plan) -> None:
     there = [name for name in names if fs.exists(f"{folder}/{name}")]
     if there:
         raise UsageError(
-            f"{folder} holds {', '.join(there)} already; nothing was changed: choose another directory. "
-            "These entries may hold the records and keys of an existing cluster"
+            f"{folder} already contains {', '.join(there)}; nothing was changed: choose another directory. These "
+            "entries may hold the records and keys of an existing cluster"
         )
 
 
@@ -161,9 +161,9 @@ def write_cluster(fs: FileSystem, folder: str, plan: Plan, now: datetime.datetim
             fs.sync_dir(folder)
         fs.remove_tree(stage)
     except OSError as error:
-        raise StorageFailed(f"{folder}: {error.strerror or error}; the cluster was not made") from error
+        raise StorageFailed(f"{folder}: {error.strerror or error}; the cluster was not created") from error
     except StorageFailed as error:
-        raise StorageFailed(f"{error.message}; the cluster was not made") from error
+        raise StorageFailed(f"{error.message}; the cluster was not created") from error
 
 
 def _write_broker(

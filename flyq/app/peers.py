@@ -1,4 +1,4 @@
-"""How this broker meets the others: addresses and certificates, from the configuration."""
+"""Set up inter-broker addresses and certificates from the configuration."""
 
 from __future__ import annotations
 
@@ -151,5 +151,5 @@ def _tls(config: BrokerConfig, identity: Identity, fs: FileSystem, clock: Clock)
     except ConfigError as error:
         raise ConfigError(f"{peer.certificate}: {error.message}") from None
     if left < datetime.timedelta(days=WARN_DAYS):
-        _log.warning("%s expires in %d days: make a new one before", peer.certificate, left.days)
+        _log.warning("%s expires in %d days; renew it", peer.certificate, left.days)
     return tls

@@ -1,7 +1,7 @@
-"""The certificate that clients are shown: read at the start, and again whenever its files have changed.
+"""Load, reload and check the broker's TLS files.
 
-New connections get the new one, those that are open keep theirs. Files that do not fit together, as while they are
-being replaced, change nothing; it is told once, and they are looked at again.
+The listener certificate is reloaded when its files change; open connections keep the old one. Mismatched files,
+as seen during a replacement, are logged once and retried while the old certificate stays in use.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from flyq.security.tls.port_tls import PortFiles, PortTls, load_port_tls
 _log = logging.getLogger("flyq.broker")
 
 LOOK_SECONDS = 5.0
-"""Between two looks at the files."""
+"""Interval between checks for changed files."""
 
 
 class ClientPortTls:
@@ -55,10 +55,10 @@ class ClientPortTls:
                 if changed:
                     self._peer.check_if_shared(content[0])
                     self.current, self._certificate = self._load(content[0])
-                    _log.info("clients are shown the new certificate in %s", self._files.certificate)
+                    _log.info("loaded the new listener certificate from %s", self._files.certificate)
             except ConfigError as error:
                 if error.message != self._problem:
-                    _log.error("the certificate for clients stays as it was: %s", error.message)
+                    _log.error("keeping the current listener certificate: %s", error.message)
                 self._problem = error.message
                 return False
             self._content, self._problem = content, ""
@@ -84,7 +84,7 @@ class ClientPortTls:
             raise ConfigError(f"{self._files.certificate}: {error.message}") from None
         left = end - datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
         if left < datetime.timedelta():
-            _log.error("%s has expired: clients refuse it; put a new one in its place", self._files.certificate)
+            _log.error("%s has expired and clients will reject it; replace it", self._files.certificate)
         return (
             load_port_tls(self._files, certificate),
             CertificateInfo("client", subject, round(end.timestamp() * 1000)),

@@ -1,4 +1,4 @@
-"""`flyq completion`: what makes a shell complete commands and options."""
+"""`flyq completion`: shell completion scripts."""
 
 from __future__ import annotations
 

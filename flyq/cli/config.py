@@ -1,4 +1,4 @@
-"""`flyq config`: what is in effect, and why."""
+"""`flyq config`: show and validate settings."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ def config() -> None:
 @config_file_option
 @format_option
 def show(config_file: str | None, form: str) -> None:
-    """Print every setting with its effective value and where that comes from.
+    """Show each setting's effective value and source.
 
-    A flag counts before the environment (FLYQ_SECTION__KEY), that before the file, that before the default.
+    Precedence: flag, environment (FLYQ_SECTION__KEY), file, default.
     """
     settings = load_settings(config_file, os.environ, {})
     rows = [
@@ -47,7 +47,7 @@ def _shown(key: str, value: object) -> object:
 @config.command(epilog=EXIT_CODES)
 @click.argument("file")
 def check(file: str) -> None:
-    """Check a settings file, with the environment, without starting anything."""
+    """Validate a configuration file and the environment."""
     broker_config, _ = load_config(file, os.environ, {})
     check_tls_files(broker_config, note)
     note(f"{file} can be used")

@@ -1,4 +1,4 @@
-"""`flyq dev`: a broker on this machine for whoever develops with FlyQ."""
+"""`flyq dev`: run a local development broker, optionally resetting its data first."""
 
 from __future__ import annotations
 
@@ -46,27 +46,35 @@ _SHOWN = 5
 
 @click.command(epilog=EXIT_CODES)
 @click.option(
-    "--port", type=click.IntRange(0, 65_535), default=DEFAULT_PORT, show_default=True, help="0 = any free one."
+    "--port",
+    type=click.IntRange(0, 65_535),
+    default=DEFAULT_PORT,
+    show_default=True,
+    help="Client port; 0 picks a free port.",
 )
 @click.option(
-    "--data-dir", metavar="DIR", help="Keep the data in DIR.  [default: a temporary folder, removed at the end]"
+    "--data-dir", metavar="DIR", help="Keep the data in DIR.  [default: a temporary directory, removed on exit]"
 )
 @click.option(
     "-t", "--topic", "topics", multiple=True, metavar="TOPIC[:PARTITIONS]", help="Create the topic if it is missing."
 )
-@click.option("--reset", is_flag=True, help="Throw away FlyQ's data in --data-dir first.")
+@click.option("--reset", is_flag=True, help="Delete FlyQ's data in --data-dir before starting.")
 @yes_option
 @click.option(
-    "--log-level", type=click.Choice(("debug", "info", "warning", "error")), default="warning", show_default=True
+    "--log-level",
+    type=click.Choice(("debug", "info", "warning", "error")),
+    default="warning",
+    show_default=True,
+    help="Minimum log level.",
 )
 def dev(port: int, data_dir: str | None, topics: tuple[str, ...], reset: bool, yes: bool, log_level: str) -> None:
-    """Start a broker on 127.0.0.1 and print how to use it. Ctrl-C stops it.
+    """Start a local development broker. Press Ctrl-C to stop it.
 
-    Only this machine can reach it. For a broker that others use, see flyq serve.
+    It has no authentication and listens on 127.0.0.1 only. For production, use flyq serve.
     """
     wanted = [_parse_topic(text) for text in topics]
     if reset and data_dir is None:
-        raise UsageError("--reset needs --data-dir: without it every start is a new one")
+        raise UsageError("--reset needs --data-dir: a temporary directory always starts empty")
     with _data_folder(data_dir, reset=reset, yes=yes) as folder:
         config = BrokerConfig(
             broker=BrokerSection(data_dir=folder),
@@ -106,7 +114,7 @@ def _welcome(address: str, folder: str, topic: str, *, temporary: bool) -> None:
     print(f"  flyq consume {topic} -o start{server}")
     print(f"  flyq admin topics list{server}")
     print(f"In a browser: http://{address}/ui")
-    print("Ctrl-C stops it.")
+    print("Press Ctrl-C to stop.")
     sys.stdout.flush()
 
 
@@ -128,7 +136,7 @@ def _data_folder(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[st
     if reset:
         fs = OsFileSystem()
         if entries_to_remove(fs, folder):
-            confirm(f"Throw away all topics and records in {folder}?", yes=yes)
+            confirm(f"Delete all topics and records in {folder}?", yes=yes)
         empty_data_folder(fs, folder)
     yield folder
 
@@ -142,16 +150,18 @@ def entries_to_remove(fs: FileSystem, folder: str) -> list[str]:
     if not fs.exists(folder):
         return []
     if not fs.is_dir(folder):
-        raise UsageError(f"{folder} is not a folder")
+        raise UsageError(f"{folder} is not a directory")
     names = sorted(fs.list_dir(folder))
     if MARK not in names and not set(names) <= _BEFORE_THE_MARK:
-        raise UsageError(f"{folder} is not empty and is no FlyQ data folder (it has no {MARK}); it was left alone")
+        raise UsageError(
+            f"{folder} is not empty and is not a FlyQ data directory (it has no {MARK}); nothing was deleted"
+        )
     foreign = [name for name in names if not _is_ours(fs, folder, name)]
     if foreign:
         more = f" and {len(foreign) - _SHOWN} more" if len(foreign) > _SHOWN else ""
         raise UsageError(
-            f"{folder} holds what FlyQ did not write: {', '.join(foreign[:_SHOWN])}{more}; it was left alone, move "
-            "that away first"
+            f"{folder} contains files that FlyQ did not write: {', '.join(foreign[:_SHOWN])}{more}; nothing was "
+            "deleted; move them first"
         )
     return [name for name in names if name != LOCK]
 

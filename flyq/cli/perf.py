@@ -1,4 +1,4 @@
-"""`flyq perf`: how fast machine, broker and client are together. `make bench` compares; this tells."""
+"""`flyq perf`: measure throughput and latency against a running cluster."""
 
 from __future__ import annotations
 
@@ -30,16 +30,26 @@ _SILENCE_MS = 10_000
 
 @click.group(epilog=EXIT_CODES)
 def perf() -> None:
-    """Measure how fast this machine produces and consumes."""
+    """Measure throughput and latency."""
 
 
 @perf.command(epilog=EXIT_CODES)
 @click.argument("topic")
-@click.option("-n", "--count", type=click.IntRange(1), default=1_000_000, show_default=True, help="Records.")
-@click.option("--size", type=click.IntRange(0, MIB), default=100, show_default=True, help="Bytes of a value.")
-@click.option("--batch", type=click.IntRange(1, 100_000), default=1000, show_default=True, help="Records of one call.")
-@click.option("--acks", type=click.Choice(("0", "1", "all")), default="all", show_default=True)
-@click.option("-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True)
+@click.option("-n", "--count", type=click.IntRange(1), default=1_000_000, show_default=True, help="Record count.")
+@click.option("--size", type=click.IntRange(0, MIB), default=100, show_default=True, help="Value size in bytes.")
+@click.option(
+    "--batch", type=click.IntRange(1, 100_000), default=1000, show_default=True, help="Records per send call."
+)
+@click.option(
+    "--acks",
+    type=click.Choice(("0", "1", "all")),
+    default="all",
+    show_default=True,
+    help="Acknowledgements to wait for.",
+)
+@click.option(
+    "-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True, help="Compression codec."
+)
 @progress_option
 @format_option
 @target_options
@@ -54,7 +64,10 @@ def produce(
     no_progress: bool,
     form: str,
 ) -> int:
-    """Write records of random bytes to TOPIC, which is created if it is missing."""
+    """Measure producer throughput.
+
+    Writes random records to TOPIC, creating it if necessary.
+    """
     values: list[bytes | None] = [os.urandom(size) for _ in range(batch)]
 
     async def work() -> dict[str, Any]:
@@ -86,7 +99,10 @@ def produce(
 @format_option
 @target_options
 def consume(target: Target, topic: str, count: int | None, no_progress: bool, form: str) -> int:
-    """Read TOPIC from its start to its end."""
+    """Measure consumer throughput.
+
+    Reads TOPIC from start to end.
+    """
 
     async def work() -> dict[str, Any]:
         async with target.connect() as client:
@@ -97,7 +113,7 @@ def consume(target: Target, topic: str, count: int | None, no_progress: bool, fo
                     while [tp for tp in tps if await consumer.position(tp) < ends[tp]]:
                         found = await consumer.getmany(timeout_ms=_SILENCE_MS)
                         if not found:
-                            raise RequestTimedOut(f"no record of {topic} came for {_SILENCE_MS // 1000} s")
+                            raise RequestTimedOut(f"no record arrived from {topic} for {_SILENCE_MS // 1000} s")
                         for records in found.values():
                             progress.add(len(records), sum(len(record.value or b"") for record in records))
                         if count is not None and progress.records >= count:
@@ -110,13 +126,18 @@ def consume(target: Target, topic: str, count: int | None, no_progress: bool, fo
 
 @perf.command(epilog=EXIT_CODES)
 @click.argument("topic")
-@click.option("-n", "--count", type=click.IntRange(1), default=1000, show_default=True, help="Records.")
-@click.option("--size", type=click.IntRange(0, MIB), default=100, show_default=True, help="Bytes of a value.")
-@click.option("--acks", type=click.Choice(("1", "all")), default="all", show_default=True)
+@click.option("-n", "--count", type=click.IntRange(1), default=1000, show_default=True, help="Record count.")
+@click.option("--size", type=click.IntRange(0, MIB), default=100, show_default=True, help="Value size in bytes.")
+@click.option(
+    "--acks", type=click.Choice(("1", "all")), default="all", show_default=True, help="Acknowledgements to wait for."
+)
 @format_option
 @target_options
 def e2e(target: Target, topic: str, count: int, size: int, acks: str, form: str) -> int:
-    """Send records to TOPIC one at a time, and tell how long each took to be acknowledged and to reach a consumer."""
+    """Measure acknowledgement and end-to-end latency.
+
+    Sends records to TOPIC one at a time.
+    """
 
     async def work() -> list[dict[str, Any]]:
         async with target.connect() as client:

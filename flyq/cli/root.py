@@ -1,4 +1,4 @@
-"""The `flyq` command: its subcommands, and how every end of a command becomes an exit code and one clear line."""
+"""The `flyq` entry point: dispatch subcommands and turn exceptions into exit codes and one-line errors."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from flyq.model.names import terminal_text
 from flyq.version import __version__
 
 COMMANDS = {
-    "dev": ("flyq.cli.dev:dev", "Start a broker on this machine, ready in a moment."),
+    "dev": ("flyq.cli.dev:dev", "Start a local development broker."),
     "serve": ("flyq.cli.serve:serve", "Start a broker with a configuration file."),
     "produce": ("flyq.cli.produce.command:produce", "Write records to a topic."),
-    "consume": ("flyq.cli.consume.command:consume", "Read records of topics."),
-    "tail": ("flyq.cli.consume.tail:tail", "Print the last records of topics, and those that come."),
+    "consume": ("flyq.cli.consume.command:consume", "Read records from topics."),
+    "tail": ("flyq.cli.consume.tail:tail", "Print the latest records, and optionally follow."),
     "top": ("flyq.cli.top.command:top", "Watch leaders, throughput and lag."),
-    "doctor": ("flyq.cli.doctor.command:doctor", "Find what is wrong with a cluster, and what to do about it."),
-    "exporter": ("flyq.cli.exporter.command:exporter", "Serve lag and health of a cluster to Prometheus."),
-    "admin": ("flyq.cli.admin.command:admin", "Look at and change topics, partitions, brokers, the cluster."),
-    "log": ("flyq.cli.log.command:log", "Look at and repair segment files, offline."),
+    "doctor": ("flyq.cli.doctor.command:doctor", "Diagnose cluster problems and suggest fixes."),
+    "exporter": ("flyq.cli.exporter.command:exporter", "Export consumer lag and partition health to Prometheus."),
+    "admin": ("flyq.cli.admin.command:admin", "Administer topics, groups, brokers and security."),
+    "log": ("flyq.cli.log.command:log", "Inspect and repair segment files offline."),
     "config": ("flyq.cli.config:config", "Show and check the configuration."),
-    "perf": ("flyq.cli.perf:perf", "Measure how fast this machine produces and consumes."),
-    "completion": ("flyq.cli.completion:completion", "Print the completion script of a shell."),
+    "perf": ("flyq.cli.perf:perf", "Measure throughput and latency."),
+    "completion": ("flyq.cli.completion:completion", "Print a shell completion script."),
 }
 
 
@@ -56,7 +56,7 @@ class _Root(LazyGroup):
 @click.group("flyq", cls=_Root, commands_at=COMMANDS, context_settings=CONTEXT, epilog=EXIT_CODES)
 @click.version_option(__version__, "-V", "--version", message="flyq %(version)s")
 def root() -> None:
-    """FlyQ: a log broker for people who write Python.
+    """FlyQ: a replicated log broker for Python.
 
     Start with `flyq dev`, then `flyq produce` and `flyq consume`.
     """
@@ -86,7 +86,7 @@ def run(arguments: Sequence[str]) -> int:
         if os.environ.get("FLYQ_DEBUG"):
             raise
         defect = f"{type(error).__name__}: {error}"
-        return _fail(f"this is a defect of FlyQ, please report it: {defect}; FLYQ_DEBUG=1 shows where", FAILED)
+        return _fail(f"internal error, please report it: {defect}; set FLYQ_DEBUG=1 for a traceback", FAILED)
     return result if isinstance(result, int) else OK
 
 

@@ -1,4 +1,4 @@
-"""`flyq serve`: a broker as its configuration says."""
+"""`flyq serve`: run a broker from its configuration."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from flyq.cli.serving import create_broker, serve_until_stopped
     envvar="FLYQ_CONFIG",
     show_envvar=True,
     metavar="FILE",
-    help="Settings file (TOML).",
+    help="Configuration file (TOML).",
 )
-@click.option("--check-config", is_flag=True, help="Check the configuration and stop.")
-@click.option("--insecure", is_flag=True, default=None, help="Allow plain text on an address that others can reach.")
-@click.option("--host", metavar="ADDRESS", help="Listen here.  [default: 127.0.0.1]")
-@click.option("--port", metavar="PORT", help="0 = any free one.  [default: 7171]")
-@click.option("--data-dir", metavar="DIR", help="Folder of the data.  [default: flyq-data]")
+@click.option("--check-config", is_flag=True, help="Validate the configuration and exit.")
+@click.option("--insecure", is_flag=True, default=None, help="Allow plaintext on a non-loopback address.")
+@click.option("--host", metavar="ADDRESS", help="Address to listen on.  [default: 127.0.0.1]")
+@click.option("--port", metavar="PORT", help="Client port; 0 picks a free port.  [default: 7171]")
+@click.option("--data-dir", metavar="DIR", help="Data directory.  [default: flyq-data]")
 def serve(
     config_file: str | None,
     check_config: bool,
@@ -37,9 +37,9 @@ def serve(
     port: str | None,
     data_dir: str | None,
 ) -> None:
-    """Start a broker. SIGINT and SIGTERM stop it in order.
+    """Start a broker. SIGINT or SIGTERM shuts it down gracefully.
 
-    Settings come from flags, FLYQ_SECTION__KEY, the file, and defaults, in this order; see flyq config show.
+    Precedence of settings: flag, environment (FLYQ_SECTION__KEY), file, default. See flyq config show.
     """
     flags = {"listen.host": host, "listen.port": port, "listen.insecure": insecure, "broker.data_dir": data_dir}
     config, _ = load_config(config_file, os.environ, flags)

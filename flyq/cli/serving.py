@@ -1,4 +1,4 @@
-"""What `flyq dev` and `flyq serve` share: run a broker until a signal or a fatal failure, and stop it in order."""
+"""Run a broker until a signal or fatal error, then shut it down. Shared by `flyq dev` and `flyq serve`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[An
 
     def on_signal() -> None:
         if sys.stderr.isatty():
-            note("stopping; once more ends it without waiting")
+            note("stopping; send the signal again to exit immediately")
         _restore(loop)
         stop.set()
 

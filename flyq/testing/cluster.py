@@ -1,4 +1,4 @@
-"""A new cluster of broker processes on this machine, for as long as a command runs: started, killed, started again."""
+"""Start, kill and restart a temporary cluster of local broker processes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _LOG_LINES = 15
-"""Lines of each broker's log that are shown when something went wrong."""
+"""Log lines per broker in `log_tails`."""
 
 _WAIT_SECONDS = 60.0
 _PAUSE = 0.05
@@ -112,7 +112,7 @@ class LocalCluster:
         code = await child.wait()
         if self._running.get(broker_id) is child and self._ended is not None and not self._ended.done():
             del self._running[broker_id]
-            self._ended.set_result(FlyqError(f"broker {broker_id} ended by itself with exit code {code}"))
+            self._ended.set_result(FlyqError(f"broker {broker_id} exited unexpectedly with code {code}"))
 
     async def kill(self, broker_id: int) -> None:
         """Kill a running broker with SIGKILL."""
@@ -156,7 +156,7 @@ class LocalCluster:
             self._admin = client
             return True
 
-        await self._until(answered, "a broker answers")
+        await self._until(answered, "a broker responds")
         await self._until(self._all_serve, "all brokers are registered")
 
     async def disconnect(self) -> None:
@@ -172,7 +172,7 @@ class LocalCluster:
         async def registered() -> bool:
             return (await self._brokers()).get(broker_id, before) != before
 
-        await self._until(registered, f"broker {broker_id} is back")
+        await self._until(registered, f"broker {broker_id} has rejoined")
 
     async def _until(self, done: Callable[[], Awaitable[bool]], what: str) -> None:
         """Poll until `done` returns true."""
@@ -186,7 +186,7 @@ class LocalCluster:
                 last = error
             if self._clock.monotonic() > deadline:
                 why = f": {last.message}" if last is not None else ""
-                raise NotAvailable(f"not within {_WAIT_SECONDS:g} s: {what}{why}")
+                raise NotAvailable(f"timed out after {_WAIT_SECONDS:g} s waiting until {what}{why}")
             await asyncio.sleep(_PAUSE)
 
     async def _all_serve(self) -> bool:
@@ -211,7 +211,7 @@ class LocalCluster:
             states = await self.partitions(topic)
             return all(state.leader not in (None, broker_id) for state in states if state.partition in wanted)
 
-        await self._until(moved, f"others lead the partitions of broker {broker_id}")
+        await self._until(moved, f"the partitions of broker {broker_id} have new leaders")
 
     async def wait_in_sync(self, topic: str) -> None:
         """Wait until every replica of the topic is in sync and every partition has a leader."""

@@ -1,4 +1,4 @@
-"""`flyq admin acls`: rules that say who may do what."""
+"""`flyq admin acls`, and the options that select ACL resources and operations."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from flyq.model.errors import UsageError
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind, resource_name
 
 principal_argument = click.argument("principal", metavar="PRINCIPAL")
-deny_option = click.option("--deny", is_flag=True, help="A rule that forbids; it beats all that allow.")
+deny_option = click.option("--deny", is_flag=True, help="Deny instead of allow. Deny ACLs take precedence.")
 
 
 class Resource(NamedTuple):
@@ -33,12 +33,12 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """What a rule is about; the command gets it as `resources`."""
 
     @click.option(
-        "--topic", "topics", multiple=True, metavar="NAME", help="A topic; in rules `shop.*` = all that begin so."
+        "--topic", "topics", multiple=True, metavar="NAME", help="Topic name. In an ACL, `shop.*` matches a prefix."
     )
-    @click.option("--group", "groups", multiple=True, metavar="NAME", help="A consumer group, in the same way.")
-    @click.option("--user", "users", multiple=True, metavar="NAME", help="A user, in the same way.")
-    @click.option("--cluster", "cluster", is_flag=True, help="The cluster itself.")
-    @click.option("--everything", is_flag=True, help="All there is, with `-o all`: a super user.")
+    @click.option("--group", "groups", multiple=True, metavar="NAME", help="Consumer group ID or prefix.")
+    @click.option("--user", "users", multiple=True, metavar="NAME", help="User name or prefix.")
+    @click.option("--cluster", "cluster", is_flag=True, help="The cluster resource.")
+    @click.option("--everything", is_flag=True, help="All resources. With `-o all`, this defines a superuser.")
     @functools.wraps(function)
     def command(
         *args: Any,
@@ -55,7 +55,7 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         found += [Resource(ResourceKind.CLUSTER, CLUSTER)] if cluster else []
         found += [Resource(ResourceKind.ALL, "*")] if everything else []
         if not found:
-            raise UsageError("say what it is about: --topic, --group, --user, --cluster or --everything")
+            raise UsageError("specify a resource: --topic, --group, --user, --cluster or --everything")
         return function(*args, resources=found, **kwargs)
 
     return cast(Callable[..., Any], command)
@@ -94,7 +94,10 @@ def rules(principal: str, operations: Sequence[str], resources: Sequence[Resourc
 
 @click.group(epilog=EXIT_CODES)
 def acls() -> None:
-    """Rules: who may do what. A PRINCIPAL is User:NAME, User:* (everybody who has logged in), or anonymous."""
+    """Manage access control lists (ACLs).
+
+    PRINCIPAL is User:NAME, User:* (any authenticated user) or anonymous.
+    """
 
 
 @acls.command("list", epilog=EXIT_CODES)
@@ -102,7 +105,7 @@ def acls() -> None:
 @format_option
 @target_options
 def list_acls(target: Target, principals: tuple[str, ...], form: str) -> int:
-    """Print rules, and whether they are enforced."""
+    """List ACLs and show whether they are enforced."""
 
     async def work() -> tuple[bool, list[Acl]]:
         async with target.connect() as client:
@@ -150,7 +153,7 @@ def create_acls(
     dry_run: bool,
     form: str,
 ) -> int:
-    """Add rules: one for each operation on each resource."""
+    """Create one ACL for each operation and resource."""
     wanted = rules(principal, operations, resources, allow=not deny)
     return _change(target, wanted, (), form, dry_run=dry_run)
 
@@ -174,7 +177,7 @@ def delete_acls(
     yes: bool,
     form: str,
 ) -> int:
-    """Take exactly these rules away."""
+    """Delete the ACLs that match exactly."""
     wanted = rules(principal, operations, resources, allow=not deny)
     confirm(f"Delete {'; '.join(map(str, wanted))}?", yes=yes or dry_run)
     return _change(target, (), wanted, form, dry_run=dry_run)
@@ -205,9 +208,12 @@ def _change(target: Target, add: Sequence[Acl], remove: Sequence[Acl], form: str
 def check_acls(
     target: Target, principal: str, operations: Sequence[str], resources: Sequence[Resource], form: str
 ) -> int:
-    """Say whether somebody may do something, and which rule decides. Ends with 1 when anything is denied."""
+    """Check a principal's permissions.
+
+    Shows the deciding ACL. Exits with 1 if any operation is denied.
+    """
     if any(resource.prefix or resource.pattern == "*" for resource in resources):
-        raise UsageError("check asks about one thing by its name, not about a pattern")
+        raise UsageError("check requires a resource name, not a pattern")
 
     async def work() -> list[dict[str, Any]]:
         rows = []
@@ -237,10 +243,16 @@ def check_acls(
 @format_option
 @target_options
 def enforce_acls(target: Target, switch: str, dry_run: bool, yes: bool, form: str) -> int:
-    """Switch enforcing on or off for the whole cluster. Who switches it on must be logged in as a user that may do
-    everything."""
+    """Turn ACL enforcement on or off.
+
+    Applies to the whole cluster. You must be authenticated as a superuser to turn it on.
+    """
     on = switch == "on"
-    question = "Deny everybody what no rule allows?" if on else "Let everybody who reaches the cluster do everything?"
+    question = (
+        "Deny every operation that no ACL allows?"
+        if on
+        else "Give full access to anyone who can connect to the cluster?"
+    )
     confirm(question, yes=yes or dry_run)
     done = "enforced" if on else "not enforced"
     return one_change(

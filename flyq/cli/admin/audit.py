@@ -1,4 +1,4 @@
-"""`flyq admin audit`: the audit log of a broker, read where it lies."""
+"""`flyq admin audit`: read a broker's audit log from its data directory."""
 
 from __future__ import annotations
 
@@ -27,21 +27,27 @@ path_argument = click.argument("path")
 
 @click.group(epilog=EXIT_CODES)
 def audit() -> None:
-    """Logins, refusals and changes, as each broker has noted them.
+    """List and verify the audit log.
 
-    PATH is a broker's data folder. Every broker notes what came to it: look at all of them.
+    The log records authentications, denied requests and changes. PATH is a broker's data directory. Each broker
+    logs only the requests it receives, so check all brokers.
     """
 
 
 @audit.command("list", epilog=EXIT_CODES)
 @path_argument
-@click.option("-n", "--count", type=click.IntRange(1), default=100, show_default=True, help="The newest COUNT lines.")
+@click.option(
+    "-n", "--count", type=click.IntRange(1), default=100, show_default=True, help="Show the newest COUNT events."
+)
 @click.option("--event", "events", multiple=True, type=click.Choice(EVENTS), help="Only these events.")
-@click.option("--who", help="Only of this user.")
-@click.option("--since", metavar="TIME", help=f"Nothing older: {EXAMPLES}.")
+@click.option("--who", help="Only events of this user.")
+@click.option("--since", metavar="TIME", help=f"Only events since this time: {EXAMPLES}.")
 @format_option
 def list_events(path: str, count: int, events: tuple[str, ...], who: str | None, since: str | None, form: str) -> int:
-    """Print what was noted, the oldest first. Very long texts are cut; the form json has them whole."""
+    """List audit events, oldest first.
+
+    The table truncates long values; --format json shows them in full.
+    """
     start = 0 if since is None else parse_time_ms(since, SystemClock().wall_ms())
     found: deque[dict[str, Any]] = deque(maxlen=count)
     for _, content in _files(path):
@@ -74,12 +80,13 @@ def _short(text: str) -> str:
 
 @audit.command("verify", epilog=EXIT_CODES)
 @path_argument
-@click.option("--head", metavar="HASH", help="A hash that was printed before: it must still be in the log.")
+@click.option("--head", metavar="HASH", help="Require this hash from an earlier run to be in the log.")
 @format_option
 def verify_log(path: str, head: str | None, form: str) -> int:
-    """Check that no line was changed, taken out or put in. Exit code 10 when one was.
+    """Verify the audit log's hash chain.
 
-    The newest hash is printed. Kept elsewhere and given as --head later, it shows that the end was not cut off.
+    Exits with 10 if a line was changed, removed or inserted. Prints the newest hash: store it elsewhere and pass
+    it as --head later to detect truncation.
     """
     verdict = verify(_files(path))
     log = f"{path}/{FOLDER}"
@@ -101,7 +108,7 @@ def _files(path: str) -> Iterable[tuple[str, bytes]]:
     try:
         yield from contents(FS, path)
     except OSError as error:
-        raise UsageError(f"{path} has no audit log that can be read: {error.strerror or error}") from None
+        raise UsageError(f"{path} has no readable audit log: {error.strerror or error}") from None
 
 
 def _knows(files: Iterable[tuple[str, bytes]], head: str, newest: str) -> bool:

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def brokers() -> None:
-    """The brokers of the cluster."""
+    """List and describe brokers."""
 
 
 @brokers.command("list", epilog=EXIT_CODES)
 @format_option
 @target_options
 def list_brokers(target: Target, form: str) -> None:
-    """Print brokers, their addresses, whether they take part, and what they lead."""
+    """List brokers with address, state and leader count."""
 
     async def work() -> DescribeClusterResponse:
         async with target.connect() as client:
@@ -67,8 +67,10 @@ def broker_row(broker: BrokerDescription, controller: int | None) -> dict[str, A
 @format_option
 @target_options
 def describe_brokers(target: Target, ids: tuple[str, ...], form: str) -> None:
-    """Print all that is known of brokers: addresses, incarnation, feature level, partitions, and what they say is wrong
-    with them. An ID may be a range, 1-3."""
+    """Describe brokers.
+
+    Shows addresses, incarnation, feature level, partitions and health problems. ID can be a range, such as 1-3.
+    """
     wanted = parse_numbers(",".join(ids), "ID") if ids else None
     rows = run_async(_describe(target, wanted))
     if form == JSON:
@@ -86,7 +88,7 @@ async def _describe(target: Target, wanted: list[int] | None) -> list[dict[str, 
         known = {broker.broker_id: broker for broker in found.brokers}
         missing = [broker for broker in wanted or () if broker not in known]
         if missing:
-            raise UnknownBroker(f"there is no broker {missing[0]}; there are {', '.join(map(str, sorted(known)))}")
+            raise UnknownBroker(f"there is no broker {missing[0]}; known brokers: {', '.join(map(str, sorted(known)))}")
         health = await client.admin.describe_health(raise_errors=False)
     return [
         {

@@ -1,4 +1,4 @@
-"""`flyq admin cluster`: what there is, and whether it is healthy."""
+"""`flyq admin cluster`: init, describe and health."""
 
 from __future__ import annotations
 
@@ -26,14 +26,17 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def cluster() -> None:
-    """Make a cluster, describe it, ask whether it is healthy."""
+    """Create, describe and check a cluster."""
 
 
 @cluster.command("describe", epilog=EXIT_CODES)
 @format_option
 @target_options
 def describe_cluster(target: Target, form: str) -> None:
-    """Print the cluster's id, controller, brokers, and numbers of topics and partitions."""
+    """Describe the cluster.
+
+    Shows the cluster ID, controller, brokers, and topic and partition counts.
+    """
 
     async def work() -> dict[str, Any]:
         async with target.connect() as client:
@@ -65,7 +68,10 @@ def _shown(value: Any) -> str:
 @format_option
 @target_options
 def health(target: Target, form: str) -> int:
-    """Say whether the cluster is healthy; if not, print every reason and end with exit code 10."""
+    """Check cluster health.
+
+    If the cluster is unhealthy, prints every reason and exits with 10.
+    """
     rows = [
         {"what": what, "code": code, "reason": reason, "runbook": runbook(code)}
         for what, code, reason in run_async(_reasons(target))
@@ -88,7 +94,7 @@ async def _reasons(target: Target) -> list[tuple[str, str, str]]:
         )
     found: list[tuple[str, str, str]] = []
     if described.controller is None:
-        why = "no broker leads the metadata: nothing can be changed, no leader can be elected"
+        why = "no controller is elected: metadata changes and leader elections are unavailable"
         found.append(("cluster", codes.NO_CONTROLLER, why))
     found += _of_brokers(told, {broker.broker_id for broker in described.brokers if broker.fenced})
     registered = {broker.broker_id for broker in described.brokers}
@@ -123,7 +129,7 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     found: list[tuple[str, str, str]] = []
     for broker in sorted({*told, *fenced}):
         if broker in fenced:
-            why = "it is fenced: its heartbeats do not arrive, it leads nothing"
+            why = "the broker is fenced after missing heartbeats and leads no partitions"
             found.append((f"broker {broker}", codes.BROKER_FENCED, why))
         found += [(f"broker {broker}", code, reason) for code, reason in told.get(broker, [])]
     return found
@@ -136,17 +142,19 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     metavar="ID@HOST[:CLIENT:PEER:RAFT],...",
     help="All brokers: 1, 3 or 5.  [default ports: 7171, 7172, 7173]",
 )
-@click.option("--dir", "folder", required=True, metavar="DIR", help="Where to make it; one folder for each broker.")
-@click.option("--cluster-id", default="", metavar="NAME", help="Name of the cluster.  [default: a random one]")
 @click.option(
-    "--name", "names", multiple=True, metavar="HOST", help="Another name or address by which clients reach the brokers."
+    "--dir", "folder", required=True, metavar="DIR", help="Output directory; gets one subdirectory per broker."
 )
-@click.option("--no-security", is_flag=True, help="Ask nobody who he is: who reaches a broker can do everything.")
-@click.option("--insecure", is_flag=True, help="The same where other machines can reach it, in plain text.")
+@click.option("--cluster-id", default="", metavar="NAME", help="Cluster ID.  [default: random]")
+@click.option(
+    "--name", "names", multiple=True, metavar="HOST", help="Additional host name or address that clients use."
+)
+@click.option("--no-security", is_flag=True, help="Disable client authentication and authorization.")
+@click.option("--insecure", is_flag=True, help="Allow --no-security and plaintext on non-loopback addresses.")
 @click.option(
     "--no-peer-tls",
     is_flag=True,
-    help="Brokers do not show each other certificates: who reaches their ports can be one.",
+    help="Disable inter-broker TLS. Anyone who can reach the peer ports can impersonate a broker.",
 )
 @dry_run_option
 @format_option
@@ -161,13 +169,15 @@ def init(
     dry_run: bool,
     form: str,
 ) -> None:
-    """Make the id, the certificates, the first user and the configuration of a new cluster.
+    """Create the files for a new cluster.
 
-    Clients speak TLS and say who they are. DIR/client.toml does so for the user admin, who may do everything: use it
-    with --config, and keep it from others.
+    Generates the cluster ID, certificates, initial user and configuration. Existing files are never overwritten.
 
-    Each broker's folder DIR/ID goes to its machine and is started with flyq serve -c DIR/ID/flyq.toml. The key of the
-    authority, DIR/authority.key, belongs on none of them: whoever has it can make brokers. Nothing is ever overwritten.
+    Clients must use TLS and authenticate. DIR/client.toml holds the credentials of the superuser admin: pass it
+    with --config and keep it private.
+
+    Copy each DIR/ID to its machine and run flyq serve -c DIR/ID/flyq.toml. Keep the CA key, DIR/authority.key,
+    off the brokers: anyone who has it can issue broker certificates.
     """
     from flyq.app.new_cluster import check_free, make_plan, write_cluster
     from flyq.host.clock import SystemClock
@@ -175,9 +185,7 @@ def init(
 
     wanted = [part for part in (part.strip() for part in brokers.split(",")) if part]
     if insecure and not no_security:
-        raise UsageError(
-            "--insecure is for a cluster that asks nobody who he is: say --no-security too, or leave it out"
-        )
+        raise UsageError("--insecure requires --no-security; pass both or omit --insecure")
     plan = make_plan(
         wanted, cluster_id, peer_tls=not no_peer_tls, security=not no_security, insecure=insecure, names=names
     )
@@ -218,5 +226,5 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
     }
     emit(form, document, rows, columns)
     if form == TABLE:
-        made = f"cluster {plan.cluster_id} is made; clients use --config {path}/client.toml"
-        note("nothing was made" if dry_run else made)
+        made = f"created cluster {plan.cluster_id}; clients use --config {path}/client.toml"
+        note("nothing was created" if dry_run else made)

@@ -1,4 +1,4 @@
-"""`flyq admin`: nouns, then verbs."""
+"""The `flyq admin` group. Each resource's module registers its own subcommands."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.lazy import LazyGroup
 
 NOUNS = {
-    "topics": ("flyq.cli.admin.topics:topics", "List, describe, create, alter, delete, purge topics."),
-    "partitions": ("flyq.cli.admin.partitions:partitions", "Leaders, replicas, offsets, logs; elections; deletion."),
-    "segments": ("flyq.cli.admin.segments:segments", "The files of a partition's log."),
-    "compaction": ("flyq.cli.admin.compaction:compaction", "What there is to compact and what keeps it; doing it now."),
-    "indexes": ("flyq.cli.admin.indexes:indexes", "Indexes: density, what is stale, checks, rebuilding."),
-    "brokers": ("flyq.cli.admin.brokers:brokers", "The brokers of the cluster."),
-    "groups": ("flyq.cli.admin.groups.command:groups", "Consumer groups: members, offsets, lag."),
-    "configs": ("flyq.cli.admin.configs:configs", "Configurations of topics, and cluster-wide."),
-    "cluster": ("flyq.cli.admin.cluster:cluster", "Make a cluster, describe it, ask whether it is healthy."),
-    "audit": ("flyq.cli.admin.audit:audit", "What was noted of logins, refusals and changes; is it whole?"),
-    "users": ("flyq.cli.admin.users:users", "Who can log in."),
-    "tokens": ("flyq.cli.admin.tokens:tokens", "API tokens of users."),
-    "acls": ("flyq.cli.admin.acls:acls", "Rules: who may do what."),
-    "quotas": ("flyq.cli.admin.quotas:quotas", "How much a user or address may ask."),
-    "raft": ("flyq.cli.admin.raft:raft", "Consensus on the metadata: status, leadership."),
+    "topics": ("flyq.cli.admin.topics:topics", "Manage topics."),
+    "partitions": ("flyq.cli.admin.partitions:partitions", "Inspect partitions, elect leaders and delete records."),
+    "segments": ("flyq.cli.admin.segments:segments", "Inspect log segments."),
+    "compaction": ("flyq.cli.admin.compaction:compaction", "Inspect and run log compaction."),
+    "indexes": ("flyq.cli.admin.indexes:indexes", "Inspect, verify and rebuild indexes."),
+    "brokers": ("flyq.cli.admin.brokers:brokers", "List and describe brokers."),
+    "groups": ("flyq.cli.admin.groups.command:groups", "Manage consumer groups and their offsets."),
+    "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
+    "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
+    "audit": ("flyq.cli.admin.audit:audit", "List and verify the audit log."),
+    "users": ("flyq.cli.admin.users:users", "Manage users."),
+    "tokens": ("flyq.cli.admin.tokens:tokens", "Manage API tokens."),
+    "acls": ("flyq.cli.admin.acls:acls", "Manage access control lists (ACLs)."),
+    "quotas": ("flyq.cli.admin.quotas:quotas", "Manage quotas for users and addresses."),
+    "raft": ("flyq.cli.admin.raft:raft", "Inspect the metadata quorum and move its leader."),
 }
 
 
 @click.group(cls=LazyGroup, commands_at=NOUNS, epilog=EXIT_CODES)
 def admin() -> None:
-    """Look at and change topics, partitions, brokers, users, the cluster."""
+    """Administer topics, groups, brokers and security."""

@@ -1,4 +1,4 @@
-"""`flyq admin compaction`: what there is to compact, what keeps it, what was done; and doing it now."""
+"""`flyq admin compaction`: show the compaction backlog and run compaction."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.protocol.messages.compaction import CompactionPass
 
-broker_option = click.option("--broker", "brokers", metavar="ID,...", help="Only the copies of these brokers.")
+broker_option = click.option("--broker", "brokers", metavar="ID,...", help="Only replicas on these brokers.")
 
 
 @click.group(epilog=EXIT_CODES)
 def compaction() -> None:
-    """What there is to compact, what keeps it, what was done; doing it now."""
+    """Inspect and run log compaction."""
 
 
 # -- describe ---------------------------------------------------------------------------------------------
@@ -53,8 +53,11 @@ def compaction() -> None:
 def describe(
     target: Target, names: tuple[str, ...], numbers: str | None, brokers: str | None, regex: bool, form: str
 ) -> int:
-    """Print, for each copy of each partition, what is dirty, what of it may be compacted and what not and why, the last
-    pass, and what all passes gave back since the broker started. Without TOPIC all compacted topics."""
+    """Show each replica's compaction state.
+
+    Shows dirty and cleanable bytes, what blocks the rest, the last pass, and the space reclaimed since the broker
+    started. Without TOPIC, covers all compacted topics.
+    """
 
     async def work() -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
         async with target.connect() as client:
@@ -88,11 +91,11 @@ def _chosen(
     """Raises `UnknownPartition`, `UnknownBroker` when the choice leaves nothing of what there is."""
     some = [one for one in copies if numbers is None or one.info.partition in numbers]
     if copies and not some:
-        raise UnknownPartition(f"no topic asked for has a partition {', '.join(map(str, numbers or ()))}")
+        raise UnknownPartition(f"no selected topic has a partition {', '.join(map(str, numbers or ()))}")
     found = [one for one in some if brokers is None or one.broker_id in brokers]
     if some and not found:
         known = ", ".join(map(str, sorted({one.broker_id for one in some})))
-        raise UnknownBroker(f"none of these brokers has a copy that answers; {known} have")
+        raise UnknownBroker(f"no replica responded on the selected brokers; replicas are on {known}")
     return found
 
 
@@ -141,7 +144,7 @@ def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
         )
     why = row["reason"] if row["error"] is None else row["error"]["message"]
     if row["failure"] and row["state"] != "failed":
-        why += f"; the last try failed: {row['failure']}"
+        why += f"; the last attempt failed: {row['failure']}"
     return {
         **row,
         "ratio": f"{row['dirty_ratio']:.2f}/{row['min_dirty_ratio']:.2f}",
@@ -175,7 +178,7 @@ COLUMNS = (
 @topics_argument
 @numbers_option
 @broker_option
-@click.option("--wait", is_flag=True, help="Return when the passes are over, and say what they did.")
+@click.option("--wait", is_flag=True, help="Wait for compaction to finish and show the results.")
 @regex_option
 @dry_run_option
 @yes_option
@@ -192,8 +195,11 @@ def run(
     yes: bool,
     form: str,
 ) -> int:
-    """Compact now what may be compacted, whatever min.cleanable.dirty.ratio says: within each broker's bandwidth, and
-    nothing that is younger than min.compaction.lag.ms. Without TOPIC all compacted topics."""
+    """Compact topics now.
+
+    Ignores min.cleanable.dirty.ratio, but respects min.compaction.lag.ms and each broker's I/O limit. Without
+    TOPIC, covers all compacted topics.
+    """
 
     async def work() -> tuple[list[CompactionOutcome], dict[int, FlyqError]]:
         async with target.connect() as client:

@@ -1,4 +1,4 @@
-"""`flyq admin configs`: topic configurations, of topics and cluster-wide."""
+"""`flyq admin configs`: topic configuration and cluster-wide defaults."""
 
 from __future__ import annotations
 
@@ -33,28 +33,27 @@ if TYPE_CHECKING:
 CLUSTER = "(cluster)"
 """What stands for the cluster where a topic's name would stand: no topic can be called that."""
 
-cluster_option = click.option("--cluster", "cluster_wide", is_flag=True, help="What all topics have that set nothing.")
+cluster_option = click.option("--cluster", "cluster_wide", is_flag=True, help="Select the cluster-wide topic defaults.")
 
 
 @click.group(epilog=EXIT_CODES)
 def configs() -> None:
-    """Describe and alter configurations of topics, and what they all have by default."""
+    """Manage topic configuration and cluster-wide defaults."""
 
 
 @configs.command("describe", epilog=EXIT_CODES)
 @topics_argument
 @cluster_option
-@click.option("--changed", is_flag=True, help="Only what differs from the default.")
+@click.option("--changed", is_flag=True, help="Only values that differ from the default.")
 @regex_option
 @format_option
 @target_options
 def describe_configs(
     target: Target, names: tuple[str, ...], cluster_wide: bool, changed: bool, regex: bool, form: str
 ) -> int:
-    """Print configurations of topics, or with --cluster those of the cluster: values, where they come from, what they
-    mean."""
+    """Show configuration values and their sources."""
     if bool(names) == cluster_wide:
-        raise UsageError("name topics, or give --cluster")
+        raise UsageError("specify topics or --cluster")
 
     async def work() -> tuple[dict[str, dict[str, ConfigValue]], Results]:
         results = Results()
@@ -95,8 +94,8 @@ def meaning_of(key: str) -> str:
 @configs.command("alter", epilog=EXIT_CODES)
 @topics_argument
 @cluster_option
-@click.option("-c", "--config-value", "pairs", multiple=True, metavar="KEY=VALUE", help="Set a configuration.")
-@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Put a configuration back to its default.")
+@click.option("-c", "--config-value", "pairs", multiple=True, metavar="KEY=VALUE", help="Set a configuration value.")
+@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
 @regex_option
 @dry_run_option
 @yes_option
@@ -113,11 +112,11 @@ def alter_configs(
     yes: bool,
     form: str,
 ) -> int:
-    """Change configurations of topics, or with --cluster what all topics have that set nothing themselves."""
+    """Change topic configuration or cluster-wide defaults."""
     if bool(names) == cluster_wide:
-        raise UsageError("name topics, or give --cluster")
+        raise UsageError("specify topics or --cluster")
     if not pairs and not removed:
-        raise UsageError("nothing is to be changed; give -c KEY=VALUE or --remove KEY")
+        raise UsageError("no changes specified; pass -c KEY=VALUE or --remove KEY")
     values = parse_topic_configs(pairs)
     show_retention(values)
     timeout_ms = target.settings.timeout_ms
@@ -128,7 +127,7 @@ def alter_configs(
             errors: dict[str, FlyqError | None] = {}
             if cluster_wide:
                 if not dry_run:
-                    confirm("Change the configuration of every topic that does not set these itself?", yes=yes)
+                    confirm("Change these values for every topic that does not override them?", yes=yes)
                 errors[CLUSTER] = await _alter_cluster(client, values, removed, timeout_ms, dry_run=dry_run)
             else:
                 spec = {"set": values, "remove": list(removed)}

@@ -1,6 +1,4 @@
-"""What commands show of indexes: the fixed schema of their JSON, and a table each for offset and time indexes and for
-secondary ones.
-"""
+"""JSON rows and tables for offset, time and secondary indexes."""
 
 from __future__ import annotations
 

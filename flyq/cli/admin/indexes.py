@@ -1,4 +1,4 @@
-"""`flyq admin indexes`: what is indexed, how densely, what is not and why; checks and rebuilding."""
+"""`flyq admin indexes`: list, describe, verify and rebuild."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ kinds_option = click.option(
 
 @click.group(epilog=EXIT_CODES)
 def indexes() -> None:
-    """What is indexed and what is not yet; checks; rebuilding."""
+    """Inspect, verify and rebuild indexes."""
 
 
 # -- list, describe ---------------------------------------------------------------------------------------
@@ -57,7 +57,7 @@ def indexes() -> None:
 @topics_argument
 @numbers_option
 @kinds_option
-@click.option("--stale", is_flag=True, help="Only those that are not all as the configuration asks.")
+@click.option("--stale", is_flag=True, help="Only indexes that are incomplete or out of date.")
 @regex_option
 @format_option
 @target_options
@@ -70,10 +70,10 @@ def list_(
     regex: bool,
     form: str,
 ) -> None:
-    """Print the indexes of every replica: entries, density, and what is not yet indexed.
+    """List indexes with their density and staleness.
 
-    Secondary indexes have a table of their own. VALUES are what was found in records; UNREADABLE are records that are
-    no JSON or CBOR, say.
+    Covers every replica. Secondary indexes are in a separate table, where VALUES counts indexed values and
+    UNREADABLE counts records that could not be parsed, such as invalid JSON or CBOR.
     """
     found = run_async(_found(target, names, parse_numbers(numbers), kinds, regex=regex))
     rows = [row for row in map(index_row, found) if not stale or row["gap_count"] or row["error"]]
@@ -93,7 +93,7 @@ def list_(
 def describe(
     target: Target, names: tuple[str, ...], numbers: str | None, kinds: tuple[str, ...], regex: bool, form: str
 ) -> None:
-    """Print the indexes of every replica, and each range of offsets that lacks one, with the reason."""
+    """Show indexes and explain unindexed offset ranges."""
     rows = [index_row(index) for index in run_async(_found(target, names, parse_numbers(numbers), kinds, regex=regex))]
     if form == JSON:
         emit(form, {"indexes": rows}, (), ())
@@ -122,7 +122,7 @@ def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIn
     chosen = [each for each in there if not kinds or each.index.kind in kinds or each.index.error]
     if unknown := set(kinds) - {each.index.kind for each in there}:
         names = ", ".join(sorted({each.index.kind for each in there}))
-        raise UnknownIndex(f"there is no index {', '.join(sorted(unknown))}; there are {names or 'none'}")
+        raise UnknownIndex(f"there is no index {', '.join(sorted(unknown))}; available indexes: {names or 'none'}")
     return chosen
 
 
@@ -139,10 +139,12 @@ def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIn
 def verify(
     target: Target, names: tuple[str, ...], numbers: str | None, kinds: tuple[str, ...], regex: bool, form: str
 ) -> int:
-    """Compare the indexes of every replica with its log. Reads all of it. Exit code 10 when something is wrong.
+    """Verify each replica's indexes against its log.
 
-    What is wrong is built anew by itself, in the background; flyq admin indexes list shows when that is done. Until
-    then reads are right, but slower, and look-ups by time may miss records. A wrong secondary index is not used.
+    Reads the entire log. Exits with 10 if an index is invalid.
+
+    Invalid indexes are rebuilt in the background; flyq admin indexes list shows the progress. Until then, reads
+    are correct but slower, lookups by time may miss records, and an invalid secondary index is not used.
     """
 
     async def work() -> list[IndexCheck]:
@@ -169,7 +171,7 @@ def verify(
 def _faults(check: IndexCheck) -> list[dict[str, Any]]:
     rows = [to_dict(fault) for fault in check.faults]
     if check.error is not None:
-        reason = f"not checked to the end: {check.error.message}"
+        reason = f"verification incomplete: {check.error.message}"
         rows.append({"from_offset": None, "to_offset": None, "size": None, "reason": reason})
     return rows
 
@@ -181,7 +183,7 @@ def _faults(check: IndexCheck) -> list[dict[str, Any]]:
 @topics_argument
 @numbers_option
 @kinds_option
-@click.option("--wait", is_flag=True, help="Come back when all is built.")
+@click.option("--wait", is_flag=True, help="Wait for the rebuild to finish.")
 @regex_option
 @dry_run_option
 @yes_option
@@ -198,10 +200,13 @@ def rebuild(
     yes: bool,
     form: str,
 ) -> int:
-    """Build the indexes of all sealed segments anew, on every replica, in the background; reads go on meanwhile.
+    """Rebuild indexes in the background.
 
-    And secondary indexes; until one is built, look-ups read the log. It is seldom needed: a missing or damaged file is
-    built anew when the broker starts, when a read has to open it, or when flyq admin indexes verify finds it.
+    Covers sealed segments and secondary indexes on every replica. Reads continue, and lookups scan the log until
+    a secondary index is ready.
+
+    This is rarely needed: a missing or corrupt index is rebuilt when it is found at startup, by a read or by flyq
+    admin indexes verify.
     """
 
     async def work() -> list[IndexRebuild]:
@@ -211,7 +216,7 @@ def rebuild(
             if dry_run:
                 return _would_rebuild(found)
             replicas = sum(len(state.replicas) for state in states)
-            confirm(f"Build the indexes of {replicas} replicas anew?", yes=yes)
+            confirm(f"Rebuild the indexes of {replicas} replicas?", yes=yes)
             rebuilt = await client.admin.rebuild_indexes(states, kinds)
             if wait:
                 await _built(client, states)

@@ -1,4 +1,4 @@
-"""`flyq admin partitions`: the state of partitions."""
+"""`flyq admin partitions`: partition state, offsets, record deletion and leader elections."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def partitions() -> None:
-    """Leaders, replicas, offsets, logs of partitions; elections; delete records."""
+    """Inspect partitions, elect leaders and delete records."""
 
 
 # -- list -------------------------------------------------------------------------------------------------
@@ -50,9 +50,9 @@ def partitions() -> None:
 
 @partitions.command("list", epilog=EXIT_CODES)
 @topics_argument
-@click.option("--under-replicated", is_flag=True, help="Only those with a replica that is not in sync.")
-@click.option("--under-min-isr", is_flag=True, help="Only those with too few replicas in sync for acks=all.")
-@click.option("--unavailable", is_flag=True, help="Only those without a leader.")
+@click.option("--under-replicated", is_flag=True, help="Only partitions with an out-of-sync replica.")
+@click.option("--under-min-isr", is_flag=True, help="Only partitions below min.insync.replicas.")
+@click.option("--unavailable", is_flag=True, help="Only partitions without a leader.")
 @regex_option
 @format_option
 @target_options
@@ -65,7 +65,7 @@ def list_(
     regex: bool,
     form: str,
 ) -> None:
-    """Print partitions with their leaders and replicas, and why they are unhealthy."""
+    """List leaders, replicas and health problems."""
     wanted = {
         flag for flag, on in (
             ("under_replicated", under_replicated), ("under_min_isr", under_min_isr), ("unavailable", unavailable),
@@ -131,10 +131,10 @@ async def partition_states(
             check_changeable(name)
     states = await client.admin.describe_partitions(wanted)
     if (await client.admin.describe_cluster()).controller is None:
-        note("flyq: warning: no broker leads the metadata now: leaders are those that were known last")
+        note("flyq: warning: no controller is elected; showing the last known leaders")
     found = [state for state in states if numbers is None or state.partition in numbers]
     if numbers is not None and not found:
-        raise UnknownPartition(f"no topic asked for has a partition {number_list(numbers)}")
+        raise UnknownPartition(f"no selected topic has a partition {number_list(numbers)}")
     return found
 
 
@@ -151,7 +151,7 @@ async def partition_states(
 def describe(
     target: Target, names: tuple[str, ...], numbers: str | None, segments: bool, regex: bool, form: str
 ) -> None:
-    """Print partitions with how far each replica is, why they are unhealthy, and log and indexes on each broker."""
+    """Show each replica's lag, log and indexes."""
     states, logs, found = run_async(_described(target, names, parse_numbers(numbers), segments=segments, regex=regex))
     rows: list[dict[str, Any]] = [{"broker": each.broker_id, **to_dict(each.log)} for each in logs]
     indexes = [index_row(index) for index in found]
@@ -246,14 +246,14 @@ SEGMENT_COLUMNS = (
 @partitions.command("list-offsets", epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
-@click.option("--at", metavar="TIME", help="Also the first offset that is not older than TIME.")
+@click.option("--at", metavar="TIME", help="Also show the first offset at or after TIME.")
 @regex_option
 @format_option
 @target_options
 def list_offsets(
     target: Target, names: tuple[str, ...], numbers: str | None, at: str | None, regex: bool, form: str
 ) -> None:
-    """Print the first offset, the high watermark and the log end of partitions."""
+    """Show log start, high watermark and log end."""
     at_ms = None if at is None else parse_time_ms(at.removeprefix("@"), SystemClock().wall_ms())
     if not names:
         names, regex = (".*",), True
@@ -297,7 +297,11 @@ async def _offsets(
 @partitions.command("delete-records", epilog=EXIT_CODES)
 @click.argument("topic")
 @click.option(
-    "-o", "--before", required=True, metavar="WHERE", help="Delete what is before: an offset N, end, or @TIME."
+    "-o",
+    "--before",
+    required=True,
+    metavar="WHERE",
+    help="Delete records before this point: an offset N, end, or @TIME.",
 )
 @numbers_option
 @dry_run_option
@@ -307,7 +311,7 @@ async def _offsets(
 def delete_records(
     target: Target, topic: str, before: str, numbers: str | None, dry_run: bool, yes: bool, form: str
 ) -> int:
-    """Delete the oldest records of a topic's partitions."""
+    """Delete records before an offset or time."""
     spec = parse_offset_spec(before, SystemClock().wall_ms())
     if spec.kind not in (From.OFFSET, From.END, From.TIME) or spec.until_ms is not None:
         raise UsageError("-o takes an offset N, end, or @TIME here")
@@ -365,7 +369,10 @@ async def _delete(
 def elect_leaders(
     target: Target, names: tuple[str, ...], numbers: str | None, regex: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
-    """Let the first replica of each partition lead again, where it is live and in sync. Clients follow on their own."""
+    """Run a preferred leader election.
+
+    Moves leadership to each partition's first replica if it is live and in sync. Clients follow automatically.
+    """
     chosen = parse_numbers(numbers)
 
     async def work() -> Results:
@@ -394,8 +401,8 @@ def elect_leaders(
 @partitions.command(epilog=EXIT_CODES)
 @topics_argument
 @numbers_option
-@click.option("--broker", type=click.IntRange(0), required=True, help="Whose copy is accepted as it is.")
-@click.option("--reason", required=True, metavar="TEXT", help="Why; kept for the audit.")
+@click.option("--broker", type=click.IntRange(0), required=True, help="Broker whose replica becomes the leader.")
+@click.option("--reason", required=True, metavar="TEXT", help="Reason to record for auditing.")
 @regex_option
 @dry_run_option
 @yes_option
@@ -412,13 +419,18 @@ def recover(
     yes: bool,
     form: str,
 ) -> int:
-    """Unclean recovery: give partitions that no replica may lead to a broker that has a copy. Acknowledged records that
-    are missing there are lost for good. Of the partitions named, those that have a leader are left as they are. Each
-    is recovered at exactly the state that is shown, or not at all; who did it, and why, is kept."""
+    """Force an unclean leader election.
+
+    Makes the given broker the leader of partitions that have no eligible replica. Acknowledged records missing
+    from its replica are lost permanently.
+
+    Partitions that have a leader are skipped. Recovery fails if a partition's state has changed since it was
+    shown. The user and reason are recorded.
+    """
     if not names:
-        raise UsageError("name the topics; -r '.*' means all")
+        raise UsageError("specify the topics, or -r '.*' for all")
     if not reason.strip():
-        raise UsageError("--reason must say why: it is kept for the audit")
+        raise UsageError("--reason must not be empty: it is recorded for auditing")
     chosen = parse_numbers(numbers)
 
     async def work() -> Results:
@@ -429,7 +441,7 @@ def recover(
                 raise UnknownBroker(f"there is no broker {broker}")
             lost = [state for state in states if state.leader is None]
             if not lost:
-                note("all of these partitions have a leader: nothing is to be recovered")
+                note("all selected partitions have a leader; nothing to recover")
             elif not dry_run:
                 confirm(_question(lost, broker), yes=yes)
             return await _recover_each(client, lost, accepted, reason, target.settings.timeout_ms, dry_run=dry_run)
@@ -441,9 +453,7 @@ def _question(lost: Sequence[PartitionDescription], broker: int) -> str:
     for state in lost:
         for problem in state.problems:
             note(f"{state.topic}-{state.partition}: {problem.reason}")
-    return (
-        f"Accept what broker {broker} has of {len(lost)} partitions, and lose the acknowledged records that it lacks?"
-    )
+    return f"Make broker {broker} the leader of {len(lost)} partitions and lose the acknowledged records that it lacks?"
 
 
 async def _recover_each(

@@ -1,4 +1,4 @@
-"""What a destructive command is about to do, printed on standard error even with `--yes` or `--dry-run`."""
+"""Previews of destructive commands, printed on standard error even with `--yes` or `--dry-run`."""
 
 from __future__ import annotations
 

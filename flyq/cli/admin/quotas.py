@@ -1,4 +1,4 @@
-"""`flyq admin quotas`: how much one user or address may ask of the cluster."""
+"""`flyq admin quotas`: limits per user or address."""
 
 from __future__ import annotations
 
@@ -20,15 +20,18 @@ subject_argument = click.argument("subject", metavar="SUBJECT")
 
 @click.group(epilog=EXIT_CODES)
 def quotas() -> None:
-    """Quotas. A SUBJECT is User:NAME, User:* (each user by itself), anonymous, or address:ADDRESS, address:NETWORK,
-    address:* (each address by itself)."""
+    """Manage quotas for users and addresses.
+
+    SUBJECT is User:NAME, User:* (default per user), anonymous, address:ADDRESS, address:NETWORK or address:*
+    (default per address).
+    """
 
 
 @quotas.command("list", epilog=EXIT_CODES)
 @format_option
 @target_options
 def list_quotas(target: Target, form: str) -> int:
-    """Print all limits."""
+    """List quotas."""
 
     async def work() -> dict[str, dict[str, int]]:
         async with target.connect() as client:
@@ -51,18 +54,28 @@ def list_quotas(target: Target, form: str) -> int:
 
 @quotas.command("alter", epilog=EXIT_CODES)
 @subject_argument
-@click.option("-l", "--limit", "pairs", multiple=True, metavar="LIMIT=NUMBER", help="Set a limit; sizes as 10MiB.")
-@click.option("--remove", "removed", multiple=True, metavar="LIMIT", help="Take a limit away.")
+@click.option(
+    "-l",
+    "--limit",
+    "pairs",
+    multiple=True,
+    metavar="LIMIT=NUMBER",
+    help="Set a limit. Sizes can have units, such as 10MiB.",
+)
+@click.option("--remove", "removed", multiple=True, metavar="LIMIT", help="Remove a limit.")
 @dry_run_option
 @format_option
 @target_options
 def alter_quota(
     target: Target, subject: str, pairs: tuple[str, ...], removed: tuple[str, ...], dry_run: bool, form: str
 ) -> int:
-    """Change limits: bytes_in_per_second, bytes_out_per_second, requests_per_second, connections, partitions,
-    producer_ids, groups."""
+    """Set or remove a subject's limits.
+
+    Limits: bytes_in_per_second, bytes_out_per_second, requests_per_second, connections, partitions, producer_ids,
+    groups.
+    """
     if not pairs and not removed:
-        raise UsageError("nothing is to be changed; give -l LIMIT=NUMBER or --remove LIMIT")
+        raise UsageError("no changes specified; pass -l LIMIT=NUMBER or --remove LIMIT")
     limits = {name: parse_size(value) for name, value in parse_configs(pairs).items()}
     return _alter(target, subject, limits, removed, form, dry_run=dry_run)
 
@@ -74,7 +87,7 @@ def alter_quota(
 @format_option
 @target_options
 def delete_quota(target: Target, subject: str, dry_run: bool, yes: bool, form: str) -> int:
-    """Take all limits of a subject away."""
+    """Delete all limits of a subject."""
     confirm(f"Delete all limits of {subject}?", yes=yes or dry_run)
     return _alter(target, subject, {}, tuple(QUOTA_LIMITS), form, dry_run=dry_run)
 

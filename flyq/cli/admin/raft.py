@@ -1,4 +1,4 @@
-"""`flyq admin raft`: consensus on the metadata, node by node."""
+"""`flyq admin raft`: metadata quorum status and leadership transfer."""
 
 from __future__ import annotations
 
@@ -19,14 +19,17 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def raft() -> None:
-    """Consensus on the metadata: who leads, how far each node is."""
+    """Inspect the metadata quorum and move its leader."""
 
 
 @raft.command("status", epilog=EXIT_CODES)
 @format_option
 @target_options
 def status(target: Target, form: str) -> None:
-    """Print each node of Raft as it sees itself. A node that does not answer has an error in its row."""
+    """Show the state that each Raft node reports.
+
+    A node that does not respond has an error in its row.
+    """
 
     async def work() -> dict[int, DescribeRaftResponse | FlyqError]:
         async with target.connect() as client:
@@ -84,7 +87,11 @@ def node_rows(found: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[s
 
 
 def _never(node: int, found: dict[int, DescribeRaftResponse | FlyqError]) -> dict[str, Any] | None:
-    return None if node in found else error_document(NotAvailable("it has a vote and never registered as a broker"))
+    return (
+        None
+        if node in found
+        else error_document(NotAvailable("the broker is listed in cluster.brokers but has never joined"))
+    )
 
 
 @raft.command("transfer", epilog=EXIT_CODES)
@@ -94,18 +101,24 @@ def _never(node: int, found: dict[int, DescribeRaftResponse | FlyqError]) -> dic
 @format_option
 @target_options
 def transfer(target: Target, node: int | None, dry_run: bool, yes: bool, form: str) -> int:
-    """Let NODE lead Raft, or the one that has most. Nothing is lost; changes of metadata wait for the election."""
+    """Transfer Raft leadership.
+
+    The target is NODE, or by default the most up-to-date node. No data is lost; metadata changes wait for the
+    election.
+    """
 
     async def work() -> Results:
         results = Results()
         async with target.connect() as client:
             if not dry_run:
-                confirm("Move the leadership of Raft?", yes=yes)
+                confirm("Transfer Raft leadership?", yes=yes)
             timeout_ms = min(10_000, target.settings.timeout_ms)
             done = await client.admin.transfer_raft(node, timeout_ms=timeout_ms, validate_only=dry_run)
         error = None
         if node is not None and done.leader != node:
-            error = NotAvailable(f"broker {done.leader} leads Raft now, not {node}; look at flyq admin raft status")
+            error = NotAvailable(
+                f"broker {done.leader} became the Raft leader instead of {node}; see flyq admin raft status"
+            )
         word = "unchanged" if done.before == done.leader else "would move" if dry_run else "moved"
         results.add("raft", word, error, before=done.before, leader=done.leader)
         return results

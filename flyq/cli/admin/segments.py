@@ -1,4 +1,4 @@
-"""`flyq admin segments`: the files of a partition's log."""
+"""`flyq admin segments`: describe log segments."""
 
 from __future__ import annotations
 
@@ -26,19 +26,22 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def segments() -> None:
-    """The files of a partition's log."""
+    """Inspect log segments."""
 
 
 @segments.command(epilog=EXIT_CODES)
 @click.argument("topic")
 @numbers_option
-@click.option("--broker", type=int, metavar="ID", help="The copies of this broker, whether it leads or not.")
-@click.option("--all-replicas", is_flag=True, help="Every copy, not only the leader's.")
+@click.option("--broker", type=int, metavar="ID", help="Show this broker's replicas instead of the leaders.")
+@click.option("--all-replicas", is_flag=True, help="Show all replicas, not only the leaders.")
 @format_option
 @target_options
 def describe(target: Target, topic: str, numbers: str | None, broker: int | None, all_replicas: bool, form: str) -> int:
-    """Print all segments of a topic's partitions, as their leaders have them: offsets, bytes, records, times, whether
-    compaction has been there, the index and whether it is stale, what is open or mapped."""
+    """Describe a topic's log segments.
+
+    Shows offsets, size, record count, timestamps, compaction and index state, and open or mapped files on each
+    partition's leader.
+    """
 
     async def work() -> tuple[list[PartitionDescription], list[BrokerLog]]:
         async with target.connect() as client:
@@ -81,22 +84,22 @@ def chosen(
             holders = [holder for holder in holders if holder == broker]
         elif not all_replicas:
             if state.leader is None:
-                why = state.problems[0].reason if state.problems else "nobody leads it"
-                error = NotLeader(f"it has no leader ({why}); --all-replicas shows the copies that there are")
+                why = state.problems[0].reason if state.problems else "none is elected"
+                error = NotLeader(f"the partition has no leader ({why}); use --all-replicas to show its replicas")
                 found.append((state.partition, None, error))
                 continue
             holders = [state.leader]
         found += [(state.partition, holder, _copy(copies, state.partition, holder)) for holder in holders]
     if not found:
         known = ", ".join(map(str, sorted({holder for state in states for holder in state.replicas})))
-        raise UnknownBroker(f"broker {broker} has no copy; {known} have")
+        raise UnknownBroker(f"broker {broker} has no replica; replicas are on {known}")
     return found
 
 
 def _copy(copies: Mapping[tuple[int, int], LogInfo], partition: int, holder: int) -> LogInfo | FlyqError:
     log = copies.get((partition, holder))
     if log is None:
-        return BrokerUnreachable(f"broker {holder} does not answer")
+        return BrokerUnreachable(f"broker {holder} did not respond")
     return error_from_code(log.error, log.message, log.details) if log.error else log
 
 

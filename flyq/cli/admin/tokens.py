@@ -1,4 +1,4 @@
-"""`flyq admin tokens`: random secrets for programs that speak HTTP, each of a user."""
+"""`flyq admin tokens`: manage API tokens."""
 
 from __future__ import annotations
 
@@ -28,21 +28,25 @@ scope_option = click.option(
     multiple=True,
     type=click.Choice(OPERATIONS),
     metavar="OPERATION",
-    help="Good for this operation only, such as read or describe; may be given again. [default: all that the user may]",
+    help="Restrict the token to this operation, such as read or describe. May be repeated. By default, a new "
+    "token has all of the user's permissions.",
 )
-note_option = click.option("--note", "text", metavar="TEXT", help="What it is for.")
+note_option = click.option("--note", "text", metavar="TEXT", help="Description of the token.")
 
 
 @click.group(epilog=EXIT_CODES)
 def tokens() -> None:
-    """API tokens: for REST, metrics and the dashboard, in place of a password."""
+    """Manage API tokens.
+
+    Tokens replace passwords for the REST API, metrics and the dashboard.
+    """
 
 
 @tokens.command("list", epilog=EXIT_CODES)
 @format_option
 @target_options
 def list_tokens(target: Target, form: str) -> int:
-    """Print all tokens, without their secrets: these nobody has but who made them."""
+    """List tokens, without their secrets."""
 
     async def work() -> list[dict[str, Any]]:
         async with target.connect() as client:
@@ -73,7 +77,7 @@ def list_tokens(target: Target, form: str) -> int:
 
 @tokens.command("create", epilog=EXIT_CODES)
 @click.argument("user", metavar="USER")
-@click.option("--expires", default="90d", show_default=True, metavar="DURATION", help="For how long; `never`.")
+@click.option("--expires", default="90d", show_default=True, metavar="DURATION", help="Token lifetime, or `never`.")
 @scope_option
 @note_option
 @dry_run_option
@@ -82,7 +86,10 @@ def list_tokens(target: Target, form: str) -> int:
 def create_token(
     target: Target, user: str, expires: str, scopes: tuple[str, ...], text: str | None, dry_run: bool, form: str
 ) -> int:
-    """Make a token of a user and print it. It cannot be shown again."""
+    """Create a token for a user.
+
+    The token is printed once and cannot be retrieved later.
+    """
     expires_ms = _expires_ms(expires)
 
     async def work() -> str:
@@ -102,13 +109,13 @@ def create_token(
         print(f"{user}: a token would be created")
     else:
         print(token)
-        note("This is the only time that it is shown: keep it where only its user can read it.")
+        note("This token is shown only once. Store it securely.")
     return 0
 
 
 @tokens.command("alter", epilog=EXIT_CODES)
 @click.argument("token_id", metavar="TOKEN_ID")
-@click.option("--expires", metavar="DURATION", help="For how long from now; `never`.")
+@click.option("--expires", metavar="DURATION", help="New lifetime from now, or `never`.")
 @scope_option
 @note_option
 @dry_run_option
@@ -123,7 +130,7 @@ def alter_token(
     dry_run: bool,
     form: str,
 ) -> int:
-    """Change what a token is good for, and until when."""
+    """Change a token's scope, expiry or note."""
     expires_ms = None if expires is None else _expires_ms(expires)
     wanted = [Operation(scope) for scope in scopes] or None
     return one_change(
@@ -144,7 +151,7 @@ def alter_token(
 @format_option
 @target_options
 def delete_token(target: Target, token_id: str, dry_run: bool, yes: bool, form: str) -> int:
-    """Delete a token: it is not good for anything any more."""
+    """Revoke a token."""
     confirm(f"Delete token {token_id}?", yes=yes or dry_run)
     return one_change(
         target,
@@ -161,5 +168,5 @@ def _expires_ms(text: str) -> int:
         return 0
     duration_ms = parse_duration_ms(text, months_plausible=True)
     if duration_ms < _LEAST_MS:
-        raise UsageError(f"a token that expires after {duration_ms} ms is good for nothing; write for example 30d")
+        raise UsageError(f"a token lifetime of {duration_ms} ms is too short; use a duration such as 30d")
     return SystemClock().wall_ms() + duration_ms

@@ -34,13 +34,13 @@ if TYPE_CHECKING:
 
 names_argument = click.argument("names", nargs=-1, required=True, metavar="TOPIC...")
 config_option = click.option(
-    "-c", "--config-value", "configs", multiple=True, metavar="KEY=VALUE", help="Configuration."
+    "-c", "--config-value", "configs", multiple=True, metavar="KEY=VALUE", help="Set a configuration value."
 )
 
 
 @click.group(epilog=EXIT_CODES)
 def topics() -> None:
-    """List, describe, create, alter, delete, purge topics."""
+    """Manage topics."""
 
 
 @topics.command("list", epilog=EXIT_CODES)
@@ -49,7 +49,7 @@ def topics() -> None:
 @format_option
 @target_options
 def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
-    """Print topics with their numbers of partitions and replicas."""
+    """List topics with partition and replica counts."""
     found = {topic.name: topic for topic in run_async(_all_topics(target))}
     wanted = matching(names, found, regex=regex) if names else list(found)
     results = Results()
@@ -88,7 +88,7 @@ def _topic_row(topic: TopicInfo) -> dict[str, Any]:
 @format_option
 @target_options
 def describe(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
-    """Print configuration and partitions of topics."""
+    """Show the configuration and partitions of topics."""
     results = Results()
     documents = []
     for topic in run_async(_describe(target, names, regex=regex)):
@@ -150,10 +150,14 @@ def _print_description(document: dict[str, Any]) -> None:
 @names_argument
 @click.option("-p", "--partitions", type=click.IntRange(1), default=1, show_default=True, help="Number of partitions.")
 @click.option(
-    "-r", "--replication-factor", type=click.IntRange(0), default=0, help="Replicas.  [default: the cluster's]"
+    "-r",
+    "--replication-factor",
+    type=click.IntRange(0),
+    default=0,
+    help="Replicas per partition.  [default: the cluster default]",
 )
 @config_option
-@click.option("--if-not-exists", is_flag=True, help="A topic that is there already is no error.")
+@click.option("--if-not-exists", is_flag=True, help="Ignore topics that already exist.")
 @dry_run_option
 @yes_option
 @format_option
@@ -169,7 +173,7 @@ def create(
     yes: bool,
     form: str,
 ) -> int:
-    """Create topics; returns when they can be written."""
+    """Create topics and wait until they are writable."""
     spec = {
         "num_partitions": partitions,
         "replication_factor": replication_factor,
@@ -196,8 +200,8 @@ def create(
 @topics.command(epilog=EXIT_CODES)
 @names_argument
 @config_option
-@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Put a configuration back to its default.")
-@click.option("-p", "--partitions", type=click.IntRange(1), help="Let the topic have so many partitions in all.")
+@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
+@click.option("-p", "--partitions", type=click.IntRange(1), help="Increase the partition count to this total.")
 @regex_option
 @dry_run_option
 @yes_option
@@ -214,14 +218,14 @@ def alter(
     yes: bool,
     form: str,
 ) -> int:
-    """Change configurations of topics, or their number of partitions (which can only grow)."""
+    """Change topic configuration or add partitions."""
     values = parse_topic_configs(configs)
     show_retention(values)
     spec = {"set": values, "remove": list(removed), "num_partitions": partitions or 0}
     if not configs and not removed and partitions is None:
-        raise UsageError("nothing is to be changed; give -c KEY=VALUE, --remove KEY or -p N")
+        raise UsageError("no changes specified; pass -c KEY=VALUE, --remove KEY or -p N")
     if partitions is not None and not dry_run:
-        confirm("Records with a key will go to other partitions than before. Add partitions?", yes=yes)
+        confirm("Adding partitions changes key routing. Add partitions?", yes=yes)
 
     async def work() -> dict[str, TopicOutcome]:
         async with target.connect() as client:
@@ -241,7 +245,7 @@ def alter(
 @topics.command(epilog=EXIT_CODES)
 @names_argument
 @regex_option
-@click.option("--if-exists", is_flag=True, help="A topic that is not there is no error.")
+@click.option("--if-exists", is_flag=True, help="Ignore topics that do not exist.")
 @dry_run_option
 @yes_option
 @format_option
@@ -284,7 +288,7 @@ async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError 
         elif topic.error:
             errors[name] = error_from_code(topic.error, topic.message, topic.details)
         elif topic.internal:
-            errors[name] = InternalTopic(f"topic {name} is FlyQ's own and cannot be changed")
+            errors[name] = InternalTopic(f"topic {name} is internal and cannot be changed")
     return errors
 
 
@@ -296,7 +300,7 @@ async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError 
 @format_option
 @target_options
 def purge(target: Target, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str) -> int:
-    """Delete all records of topics that are there now; the topics stay."""
+    """Delete all current records but keep the topics."""
 
     async def work() -> Results:
         results = Results()

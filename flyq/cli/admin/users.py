@@ -1,4 +1,7 @@
-"""`flyq admin users`: who can log in with a password."""
+"""`flyq admin users`: manage users and passwords.
+
+Passwords are never taken as arguments, which other users of the machine could read.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +29,11 @@ if TYPE_CHECKING:
 password_option = click.option(
     "--password-file",
     metavar="FILE",
-    help="Its first line is the password; - = standard input. Else FLYQ_NEW_PASSWORD, else it is asked for.",
+    help="Read the password from the first line of this file; - is standard input.  [default: FLYQ_NEW_PASSWORD, or "
+    "a prompt]",
 )
 no_password_option = click.option(
-    "--no-password", is_flag=True, help="The user comes by client certificate or token only."
+    "--no-password", is_flag=True, help="Authenticate by client certificate or token only."
 )
 
 NEW_PASSWORD = "FLYQ_NEW_PASSWORD"
@@ -38,14 +42,17 @@ _MOST = 4 * KIB
 
 @click.group(epilog=EXIT_CODES)
 def users() -> None:
-    """Users: who can log in. What they may do, `flyq admin acls` says."""
+    """Manage users.
+
+    Use `flyq admin acls` to grant permissions.
+    """
 
 
 @users.command("list", epilog=EXIT_CODES)
 @format_option
 @target_options
 def list_users(target: Target, form: str) -> int:
-    """Print all users."""
+    """List users."""
 
     async def work() -> list[dict[str, Any]]:
         async with target.connect() as client:
@@ -81,7 +88,10 @@ def yes_no(value: object) -> str:
 def create_user(
     target: Target, name: str, password_file: str | None, no_password: bool, dry_run: bool, form: str
 ) -> int:
-    """Make a user. It may do nothing until a rule says so."""
+    """Create a user.
+
+    The user has no permissions until an ACL grants them.
+    """
     password = _password(password_file, no_password=no_password)
     return one_change(
         target,
@@ -102,7 +112,10 @@ def create_user(
 def alter_user(
     target: Target, name: str, password_file: str | None, no_password: bool, dry_run: bool, form: str
 ) -> int:
-    """Give a user another password. Connections that logged in with the old one have to do so again."""
+    """Change a user's password.
+
+    Connections that used the old password must reauthenticate.
+    """
     password = _password(password_file, no_password=no_password)
     return one_change(
         target,
@@ -120,8 +133,8 @@ def alter_user(
 @format_option
 @target_options
 def delete_user(target: Target, name: str, dry_run: bool, yes: bool, form: str) -> int:
-    """Delete a user with its tokens, rules and quota."""
-    confirm(f"Delete user {name} with its tokens, rules and quota?", yes=yes or dry_run)
+    """Delete a user with its tokens, ACLs and quota."""
+    confirm(f"Delete user {name} with its tokens, ACLs and quota?", yes=yes or dry_run)
     return one_change(
         target, name, "deleted", lambda client: client.admin.delete_user(name, validate_only=dry_run), dry_run=dry_run
     ).finish(form)
@@ -129,7 +142,7 @@ def delete_user(target: Target, name: str, dry_run: bool, yes: bool, form: str) 
 
 def _password(path: str | None, *, no_password: bool) -> str | None:
     if no_password and path is not None:
-        raise UsageError("--no-password and --password-file contradict each other")
+        raise UsageError("--no-password and --password-file are mutually exclusive")
     return None if no_password else new_password(path)
 
 
@@ -161,7 +174,7 @@ def new_password(path: str | None) -> str:
     if NEW_PASSWORD in os.environ:
         return _checked(os.environ[NEW_PASSWORD].rstrip("\r\n"), NEW_PASSWORD)
     if not sys.stdin.isatty():
-        raise UsageError(f"no password: give --password-file FILE (- = standard input) or {NEW_PASSWORD}")
+        raise UsageError(f"no password: pass --password-file FILE (- for standard input) or set {NEW_PASSWORD}")
     return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
 
 
@@ -183,7 +196,7 @@ def _first_line(path: str) -> str:
 
 def _checked(password: str, source: str) -> str:
     if not password:
-        raise UsageError(f"{source} holds no password")
+        raise UsageError(f"{source} contains no password")
     if len(password) > _MOST:
-        raise UsageError(f"{source} holds more than a password")
+        raise UsageError(f"the password in {source} is too long")
     return password

@@ -1,4 +1,4 @@
-"""CSV as spreadsheets and other programs save it, and cells that are safe to open in a spreadsheet."""
+"""Read common CSV dialects, and escape cells that a spreadsheet would treat as formulas."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def whole_number(cell: str, column: str) -> int:
 
 def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple[str, int, list[str]]:
     """The delimiter, the line of the header (0 if there is none) and the column names."""
-    expected = f"the first line of the file must name its columns, as {','.join(columns)}"
+    expected = f"expected a CSV header with the columns {','.join(columns)}"
     for delimiter in _DELIMITERS:
         for index, (line, names) in enumerate(_first_rows(text, delimiter)):
             filled = list(filter(None, names))
@@ -73,7 +73,7 @@ def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple
             if len(filled) >= len(required):
                 break  # data, which must not be skipped as a title
     first = text[:200].partition("\n")[0].strip()
-    raise UsageError(f"{expected}, unless every line is {','.join(required)}; it is {first!r}")
+    raise UsageError(f"{expected}, or rows of {','.join(required)}; found {first!r}")
 
 
 def _first_rows(text: str, delimiter: str) -> Iterator[tuple[int, list[str]]]:

@@ -1,4 +1,4 @@
-"""Exit codes of every command: stable, listed in `--help`, so that scripts may depend on them."""
+"""Exit codes. They are stable and listed in `--help`, so scripts can depend on them."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ INTERRUPTED = 130
 MEANINGS: dict[int, str] = {
     OK: "ok",
     FAILED: "failed",
-    USAGE: "wrong usage",
-    PARTLY_FAILED: "partly failed; the output says which items",
+    USAGE: "invalid usage",
+    PARTLY_FAILED: "partial failure; the output lists the failed items",
     NOT_FOUND: "topic, partition, broker, group, user or token not found",
-    UNREACHABLE: "broker unreachable, or the time was over",
-    UNHEALTHY: "reached, but unhealthy",
+    UNREACHABLE: "broker unreachable or request timed out",
+    UNHEALTHY: "reachable but unhealthy",
     INTERRUPTED: "interrupted",
 }
 

@@ -1,5 +1,6 @@
-"""Ids of groups and members on a terminal. They are bytes of any kind: what is printable text is shown as it is, the
-rest and every backslash as `\\xNN`, so that what is shown can be typed again and no two ids look alike.
+"""Format and parse group and member IDs.
+
+Unprintable bytes and backslashes become `\\xNN`, so each displayed ID is unique and valid as an argument.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def group_bytes(text: str) -> bytes:
     """The same, of a group. Raises `UsageError`."""
     group = id_bytes(text)
     if not 1 <= len(group) <= MAX_GROUP_ID:
-        raise UsageError(f"a group id has 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
+        raise UsageError(f"a group ID must have 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
     return group
 
 
@@ -45,7 +46,7 @@ def select_groups(names: Sequence[str], known: Iterable[bytes], *, regex: bool) 
 
 def unknown_group(group: bytes) -> FlyqError:
     """There is none of this id."""
-    return UnknownGroup(f"there is no group {id_text(group)}; flyq admin groups list shows what there is")
+    return UnknownGroup(f"there is no group {id_text(group)}; see flyq admin groups list")
 
 
 def member_text(member: bytes) -> str:
@@ -60,7 +61,7 @@ def member_bytes(text: str) -> bytes:
     except ValueError:
         member = b""
     if not member:
-        raise UsageError(f"a member is named by its id in hexadecimal, as describe --members shows it, not {text!r}")
+        raise UsageError(f"a member ID must be hexadecimal, as shown by describe --members, not {text!r}")
     return member
 
 

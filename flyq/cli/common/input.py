@@ -1,7 +1,6 @@
-"""Bytes of standard input or a file as they come, without blocking the loop and without a thread that outlives Ctrl-C.
+"""Stream standard input or a file without blocking the event loop.
 
-Reading happens in a daemon thread on the raw file: a worker of the loop's pool that waits for a terminal would keep
-the program from ending.
+A daemon thread reads the raw file, because an executor thread blocked on a terminal would prevent exit on Ctrl-C.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Commands that are imported when they are used: `flyq --version` and completion must not pay for the rest."""
+"""Import commands on first use to keep `flyq --version` and shell completion fast."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class LazyGroup(click.Group):
         """Name the nearest command when there is none of this name."""
         name = args[0]
         if self.get_command(ctx, name) is None and not ctx.resilient_parsing and not name.startswith("-"):
-            raise click.UsageError(f"there is no command {name!r}{did_you_mean(name, self.list_commands(ctx))}", ctx)
+            raise click.UsageError(f"unknown command {name!r}{did_you_mean(name, self.list_commands(ctx))}", ctx)
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -1,4 +1,4 @@
-"""Options that mean the same on every command that has them."""
+"""Options, argument parsers and confirmation prompts shared by commands."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ config_file_option = click.option(
     envvar="FLYQ_CONFIG",
     metavar="FILE",
     show_envvar=True,
-    help="Settings file (TOML).",
+    help="Configuration file (TOML).",
 )
 format_option = click.option(
-    "--format", "form", type=click.Choice(FORMATS), default=TABLE, show_default=True, help="Form of the output."
+    "--format", "form", type=click.Choice(FORMATS), default=TABLE, show_default=True, help="Output format."
 )
-dry_run_option = click.option("--dry-run", is_flag=True, help="Check and show what would be done, change nothing.")
-yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-regex_option = click.option("-r", "--regex", is_flag=True, help="Names are regular expressions for whole names.")
+dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and preview without making changes.")
+yes_option = click.option("-y", "--yes", is_flag=True, help="Skip the confirmation prompt.")
+regex_option = click.option("-r", "--regex", is_flag=True, help="Treat names as regular expressions (full match).")
 topics_argument = click.argument("names", nargs=-1, metavar="[TOPIC]...")
 numbers_option = click.option("-p", "--partitions", "numbers", metavar="P,...", help="Only these partitions.")
-progress_option = click.option("--no-progress", is_flag=True, help="Show no progress, not even on a terminal.")
+progress_option = click.option("--no-progress", is_flag=True, help="Hide the progress display.")
 
 key_option = click.option("--key", help="Only records with this key.")
 headers_option = click.option(
@@ -46,10 +46,10 @@ def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
         "-b",
         "--bootstrap-servers",
         metavar="HOST:PORT,...",
-        help="Brokers to ask first.  [env var: FLYQ_BOOTSTRAP_SERVERS; default: localhost:7171]",
+        help="Brokers for the initial connection.  [env var: FLYQ_BOOTSTRAP_SERVERS; default: localhost:7171]",
     )
     @config_file_option
-    @click.option("--timeout", metavar="DURATION", help="Longest time for one request.  [default: 30s]")
+    @click.option("--timeout", metavar="DURATION", help="Request timeout.  [default: 30s]")
     @functools.wraps(function)
     def command(
         *args: Any, bootstrap_servers: str | None, config_file: str | None, timeout: str | None, **kwargs: Any
@@ -105,7 +105,7 @@ def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
         if last < first:
             raise UsageError(f"{what} {part} is an empty range; write {last}-{first}")
         if last - first >= 100_000:
-            raise UsageError(f"{what} {part} names too many")
+            raise UsageError(f"{what} {part} contains too many numbers")
         found.update(dict.fromkeys(range(first, last + 1)))
     return list(found)
 
@@ -126,7 +126,7 @@ def confirm(question: str, *, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise UsageError(f"{question} Say --yes when nobody is there to ask.")
+        raise UsageError(f"{question} Pass --yes to confirm.")
     if not click.confirm(question, err=True):
         note("nothing was changed")
         raise click.exceptions.Exit(FAILED)

@@ -1,7 +1,7 @@
-"""What commands print: a table for people or JSON with a fixed schema for programs.
+"""Format command output as a table, or as JSON with a fixed schema.
 
-A command makes rows (dicts with the same keys in the same order); the keys are the JSON's fields, the columns say
-which of them a table shows and how.
+Rows are dicts with the same keys in the same order. The keys are the JSON fields; columns select and format them
+for tables.
 """
 
 from __future__ import annotations

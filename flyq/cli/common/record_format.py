@@ -1,7 +1,7 @@
-"""How a record is written to standard output: `value`, `json`, or a line of percent tokens as kcat has them.
+"""Record output formats: `value`, `json`, or a kcat-style format string.
 
 %t topic   %p partition   %o offset   %k key   %v value   %h headers   %d timestamp (ms)   %s value length
-%% a percent sign   \\n \\t \\r \\\\ and \\xHH as in other languages
+%% percent sign   escapes: backslash followed by n, t, r, 0, a backslash or xHH
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def formatter(text: str, *, terminal: bool = False) -> Formatter:
     if text == "json":
         return lambda record: json_line(record_document(record), terminal=terminal)
     if "%" not in text:
-        raise UsageError(f"-f takes value, json or a text with tokens such as '%k:%v\\n', not {text!r}")
+        raise UsageError(f"-f takes value, json or a format string such as '%k:%v\\n', not {text!r}")
     pieces = parse_tokens(text, _ON_TERMINAL if terminal else _TOKENS)
     return lambda record: b"".join([piece if isinstance(piece, bytes) else piece(record) for piece in pieces])
 
@@ -73,7 +73,7 @@ def split_tokens(text: str) -> list[bytes | str]:
         if token is not None and token != "%":
             if token not in _TOKENS:
                 raise UsageError(
-                    f"-f has the unknown token '%{token}'; known are {', '.join('%' + t for t in _TOKENS)}"
+                    f"-f has the unknown token '%{token}'; valid tokens: {', '.join('%' + t for t in _TOKENS)}"
                 )
             pieces.append(token)
             continue
@@ -96,7 +96,7 @@ def unescape(escape: str) -> bytes:
     if escape[:1] == "x" and len(escape) == 3:
         return bytes([int(escape[1:], 16)])
     if escape not in _ESCAPES:
-        raise UsageError(f"-f has the unknown escape '\\{escape}'; known are \\n \\t \\r \\0 \\\\ \\xHH")
+        raise UsageError(f"-f has the unknown escape '\\{escape}'; valid escapes: \\n \\t \\r \\0 \\\\ \\xHH")
     return _ESCAPES[escape]
 
 

@@ -1,4 +1,4 @@
-"""What became of each item of a command that changes several: one row each, and the exit code."""
+"""Collect a command's per-item results and derive its exit code."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Running a command's coroutine, and reaching a broker as the options, the environment and the file say."""
+"""Run a command's coroutine and connect with the resolved client settings."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What others wrote, on the user's terminal: shown, and not obeyed. Only there: pipes and files get bytes as they are.
+"""Escape untrusted text in terminal output. Pipes and files receive the original bytes.
 
-Escaped is what the dashboard makes visible, too: control characters, and those that turn the direction of writing; and
-bytes that are no text, since a terminal may take them for control characters of another encoding.
+Control and bidirectional formatting characters are escaped, as in the dashboard. So is invalid UTF-8, which a
+terminal could read as control characters of another encoding.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Topics as commands name them."""
+"""Resolve topic and partition arguments."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ async def select_topics(
     known = [topic.name for topic in await client.admin.list_topics()]
     found = matching(names, [name for name in known if not (changing and is_internal(name))], regex=True)
     if not found and not none_is_fine:
-        what = "topic that can be changed" if changing else "topic"
-        raise UnknownTopic(f"no {what} fits the expression; flyq admin topics list shows what there is")
+        what = "modifiable topic" if changing else "topic"
+        raise UnknownTopic(f"no {what} matches the expression; see flyq admin topics list")
     return found
 
 

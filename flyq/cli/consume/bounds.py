@@ -1,4 +1,4 @@
-"""Where `flyq consume` starts and stops in each partition: what `-o` says, and what the brokers know of the logs."""
+"""Resolve `flyq consume -o` to start and stop offsets for each partition."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool
     if outside:
         tp = outside[0]
         raise OffsetOutOfRange(
-            f"{tp}: offset {offset} is not in the log, which begins at {low[tp]} and ends before {high[tp]}; "
-            "-p chooses partitions, and -o start, end, -N or @TIME is a place in each",
+            f"{tp}: offset {offset} is not in the log, which begins at {low[tp]} and ends before {high[tp]}; select "
+            "partitions with -p, or use -o start, end, -N or @TIME",
             {"start": low[tp], "end": high[tp]},
         )
 

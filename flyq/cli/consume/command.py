@@ -1,4 +1,4 @@
-"""`flyq consume`: records of topics to standard output."""
+"""`flyq consume`: write records to standard output."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from flyq.client.consumer.consumer import Consumer
 
 FORMAT_HELP = (
-    "value, json, or a text with %t topic, %p partition, %o offset, %k key, %v value, %h headers, %d timestamp, "
-    "%s value length, \\n, \\t."
+    "value, json, or a format string with %t topic, %p partition, %o offset, %k key, %v value, %h headers, %d "
+    "timestamp, %s value length, \\n, \\t."
 )
 _POLL_MS = 500
 _BATCH = 10_000
@@ -82,20 +82,22 @@ class Job(NamedTuple):
 
 @click.command(epilog=EXIT_CODES)
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
-@click.option("-g", "--group", metavar="GROUP", help="Share the partitions with the group's other members, and commit.")
-@click.option("--instance", metavar="ID", help="With -g: a member that keeps its partitions while it is away shortly.")
-@click.option("--no-commit", is_flag=True, help="With -g: commit nothing.")
+@click.option("-g", "--group", metavar="GROUP", help="Join this consumer group and commit offsets.")
+@click.option(
+    "--instance", metavar="ID", help="With -g: static member ID, which keeps its partitions across a short restart."
+)
+@click.option("--no-commit", is_flag=True, help="With -g: do not commit offsets.")
 @click.option(
     "-o",
     "--offset",
     metavar="WHERE",
-    help="Where to start: start, end, N, -N (the last N records of each partition), @TIME, or @TIME:TIME (and where to "
-    "stop). With -g: stored (where the group stands), or start or end for where it has committed nothing.  "
+    help="Start position: start, end, N, -N (the last N records of each partition), @TIME, or @TIME:TIME (a range). "
+    "With -g: stored (the committed offsets), or start or end for partitions without a committed offset.  "
     "[default: end; with -g stored]",
 )
 @click.option("-p", "--partitions", metavar="P,...", help="Only these partitions.")
 @click.option("-n", "--count", type=click.IntRange(1), help="Stop after COUNT records.")
-@click.option("-e", "--exit", "until_end", is_flag=True, help="Stop at the end as it is now.")
+@click.option("-e", "--exit", "until_end", is_flag=True, help="Stop at the current end of the log.")
 @click.option(
     "-f",
     "--record-format",
@@ -109,11 +111,11 @@ class Job(NamedTuple):
 @click.option(
     "--where",
     metavar="FIELD=VALUE",
-    help="Records found by a secondary index, of all that is there: key=V, header.NAME=V, json.PATH=V, "
-    "cbor.PATH=V. V* = values that begin with V.",
+    help="Search the whole topic by secondary index: key=V, header.NAME=V, json.PATH=V or cbor.PATH=V. V* matches a "
+    "prefix.",
 )
-@click.option("--order", type=click.Choice(ORDERS), help="With --where: what comes first.  [default: oldest]")
-@click.option("--skip-corrupt", is_flag=True, help="Tell of batches that cannot be decoded, and go on behind them.")
+@click.option("--order", type=click.Choice(ORDERS), help="With --where: result order.  [default: oldest]")
+@click.option("--skip-corrupt", is_flag=True, help="Report and skip batches that cannot be decoded.")
 @regex_option
 @progress_option
 @target_options
@@ -136,27 +138,26 @@ def consume(
     regex: bool,
     no_progress: bool,
 ) -> None:
-    """Print the records of TOPICs as they come, until Ctrl-C, the COUNTth, or (with -e) the end.
+    """Print records from TOPICs until Ctrl-C, COUNT records or (with -e) the end of the log.
 
-    Values are written as they are, a newline behind each; on a terminal, control characters are escaped. Times are
-    ISO 8601 (UTC unless they name an offset), milliseconds since 1970, or how long ago: 2024-05-01T12:00,
-    1714564800000, 90m.
+    Each value is written unchanged, followed by a newline. Control characters are escaped on a terminal. TIME is
+    ISO 8601 (UTC by default), Unix milliseconds or an age: 2024-05-01T12:00, 1714564800000, 90m.
 
-    With -g a record counts as done when it is written; with -p, partitions are read without sharing them. A GROUP of
-    any bytes is typed as flyq admin groups shows it.
+    With -g, a record counts as processed once it is written; adding -p assigns partitions manually. Type GROUP as
+    flyq admin groups shows it.
     """
     if group is None and (instance is not None or no_commit):
-        raise UsageError("--instance and --no-commit are for members of a group; name it with -g")
+        raise UsageError("--instance and --no-commit require -g")
     if where is not None and (group is not None or offset is not None):
-        raise UsageError("--where looks at all that is there; -o and -g do not go with it")
+        raise UsageError("--where cannot be combined with -o or -g")
     if where is None and order is not None:
-        raise UsageError("--order is for what --where finds; flyq tail prints the newest records")
+        raise UsageError("--order requires --where; use flyq tail for the newest records")
     found_by = None if where is None else parse_where(where)._replace(newest_first=order == NEWEST)
     spec = parse_offset_spec(offset or ("end" if group is None else "stored"), SystemClock().wall_ms())
     if group is not None:
         check_spec(spec)
     elif spec.kind is From.STORED:
-        raise UsageError("-o stored is where a group stands; name it with -g")
+        raise UsageError("-o stored requires -g")
     job = Job(
         topics,
         regex,
@@ -235,12 +236,12 @@ async def copy_records(
             found = await consumer.getmany(timeout_ms=_POLL_MS, max_records=most)
         except (CorruptBatch, UnsupportedCodec) as error:
             if not job.skip_corrupt:
-                raise type(error)(f"{error.message.partition(';')[0]}; --skip-corrupt goes on behind it") from None
+                raise type(error)(f"{error.message.partition(';')[0]}; use --skip-corrupt to skip it") from None
             for tp, offset in consumer.skip_corrupt().items():
-                note(f"flyq: warning: {error.message.partition(';')[0]}; {tp} goes on at offset {offset}")
+                note(f"flyq: warning: {error.message.partition(';')[0]}; {tp} resumes at offset {offset}")
             continue
         except (OffsetOutOfRange, UnknownTopicId) as error:  # deleted while it was read
-            raise type(error)(f"{error.message.partition(';')[0]}; start the command again", error.details) from None
+            raise type(error)(f"{error.message.partition(';')[0]}; run the command again", error.details) from None
         for tp, records in found.items():
             stop = stops.get(tp)
             wanted = [r for r in records if (stop is None or r.offset < stop) and job.wants(r)][:left]

@@ -1,4 +1,4 @@
-"""`flyq consume -g`: reading as a member of a group, or (with -p) partitions of one's own choice in its name."""
+"""`flyq consume -g`: consume as a group member, or with manual assignment (-p) and group offsets."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ def check_spec(spec: OffsetSpec) -> None:
     """A group goes on where it stands. Raises `UsageError` for a start that says otherwise."""
     if spec.kind not in _RESET:
         raise UsageError(
-            "with -g, -o takes stored, or start or end for where nothing is committed; "
-            "flyq admin groups reset-offsets lets a group go on elsewhere"
+            "with -g, -o takes stored, start or end; use flyq admin groups reset-offsets to change committed offsets"
         )
 
 

@@ -1,4 +1,4 @@
-"""Where `flyq consume -o` starts and stops: parsing, and the choice of offsets from a partition's bounds."""
+"""Parse `flyq consume -o` and choose an offset within a partition's bounds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records of `__consumer_offsets` for people: what was committed, instead of its CBOR."""
+"""Decode `__consumer_offsets` records for display."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flyq tail`: the last records of topics, in the order of their times, and with -f those that come."""
+"""`flyq tail`: print the latest records in timestamp order, and optionally follow."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ MOST_LINES = 1_000_000
 @click.command(epilog=EXIT_CODES)
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
 @click.option(
-    "-n", "--lines", type=click.IntRange(0, MOST_LINES), default=10, show_default=True, help="So many records in all."
+    "-n", "--lines", type=click.IntRange(0, MOST_LINES), default=10, show_default=True, help="Total number of records."
 )
-@click.option("-f", "--follow", is_flag=True, help="Go on with the records that come, until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new records until Ctrl-C.")
 @click.option("-p", "--partitions", metavar="P,...", help="Only these partitions.")
 @click.option("--record-format", default="value", show_default=True, metavar="FORMAT", help=FORMAT_HELP)
 @key_option
@@ -52,10 +52,10 @@ def tail(
     headers: tuple[str, ...],
     regex: bool,
 ) -> None:
-    """Print the last records of TOPICs, the newest at the end.
+    """Print the latest records of TOPICs, newest last.
 
-    They are the newest of all partitions together: within a partition by offset, between them by timestamp. flyq
-    consume -o -N is for the last N of each partition.
+    Records are ordered by offset within a partition and merged by timestamp across partitions. For the last N
+    records of each partition, use flyq consume -o -N.
     """
     job = Job(
         topics,

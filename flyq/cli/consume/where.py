@@ -1,4 +1,4 @@
-"""`flyq consume --where`: which field of an index, and which value of it."""
+"""`flyq consume --where`: look up records by secondary index."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ def parse_where(text: str) -> Where:
     kind, dot, rest = name.partition(".")
     try:
         if not equals:
-            raise ConfigError("there is no =")
+            raise ConfigError("missing =")
         field = parse_index_field(f"{kind}:{rest}" if dot else kind).text
     except ConfigError as error:
         raise UsageError(
-            f"--where is key=V, header.NAME=V, json.PATH=V or cbor.PATH=V, not {text[:100]!r}: {error.message}"
+            f"--where takes key=V, header.NAME=V, json.PATH=V or cbor.PATH=V, not {text[:100]!r}: {error.message}"
         ) from None
     if value.endswith("\\*"):
         return Where(field, argument_bytes(value[:-2] + "*"), prefix=False)

@@ -1,9 +1,8 @@
-"""`make demo`: the Python standard library through a cluster that loses brokers, and back, compared file by file.
+"""`make demo`: send the Python standard library through a cluster while brokers are killed.
 
-Three brokers run on this machine. Every line of every `.py` file becomes one record of a topic of six partitions with
-three replicas each, sent with acks=all; a consumer reads all of them back, each file is rebuilt from its records and
-compared by SHA-256. In the middle of each half the leader of a partition is killed (-9) and started again: nothing may
-be lost, come twice or come out of order, and it is told how long partitions were without service.
+Each line of each `.py` file is produced with acks=all to six partitions on three local brokers. A consumer
+rebuilds the files and compares them by SHA-256. A leader is killed and restarted during each phase. The demo
+fails on lost, duplicated or reordered records, and reports how long partitions were unavailable.
 """
 
 from __future__ import annotations
@@ -97,7 +96,9 @@ async def consume(client: Client, count: int, progress: Progress, kill: Kill) ->
                 await kill.struck()
             found = await consumer.getmany(timeout_ms=_SILENCE_SECONDS * 1000)
             if not found:
-                raise FlyqError(f"nothing came for {_SILENCE_SECONDS} s; {progress.records:,} of {count:,} records did")
+                raise FlyqError(
+                    f"no records arrived for {_SILENCE_SECONDS} s; received {progress.records:,} of {count:,}"
+                )
             for tp, records in found.items():
                 kill.outage.served(tp.partition)
                 for record in records:
@@ -139,9 +140,9 @@ def verify(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) 
     mismatches, missing = rebuilt.mismatches(files), rebuilt.missing(files)
     say(f"records missing: {missing}, duplicates: {rebuilt.duplicates}, out of order: {rebuilt.out_of_order}")
     for name in mismatches[:20]:
-        say(f"not the same: {os.fsdecode(name)}")
+        say(f"content differs: {os.fsdecode(name)}")
     if read != sent:
-        say(f"{sent:,} records were sent, {read:,} came back")
+        say(f"{sent:,} records were sent, {read:,} received")
     elif not mismatches:
         say("every file came back byte for byte (SHA-256)")
     say(f"demo: {len(files)} files, {sent} records, {len(mismatches)} mismatches")

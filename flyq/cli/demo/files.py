@@ -1,7 +1,7 @@
-"""Files as records of the demo, and back: every line is a record, and every record is accounted for.
+"""Convert files to demo records and back, accounting for every record.
 
-Key = path of the file, header `line` = number of the line (from 1), value = the line's bytes with its newline, as they
-are; an empty file is one record with a null value and line 0.
+The key is the path, the `line` header is the line number (from 1), and the value is the line with its newline. An
+empty file is one record with a null value and line 0.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def source_files(root: str) -> Iterator[SourceFile]:
                 try:
                     yield SourceFile(os.fsencode(path.relative_to(root)), path.read_bytes())
                 except OSError as error:
-                    print(f"left out: {path}: {error.strerror}", file=sys.stderr)
+                    print(f"skipped: {path}: {error.strerror}", file=sys.stderr)
 
 
 def split_lines(data: bytes) -> list[bytes]:

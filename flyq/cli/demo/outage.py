@@ -1,4 +1,4 @@
-"""What a killed leader costs: the longest time in which one of its partitions did nothing for the client."""
+"""Kill a leader and measure the longest outage that a client sees on its partitions."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Kill:
         self._finished.set()
         if self._task is None:
             if error is None:
-                raise FlyqError(f"{self.doing} ended before a broker was killed: there was too little to do")
+                raise FlyqError(f"{self.doing} ended before a broker was killed: too few records")
             return
         if error is not None:
             self._task.cancel()
@@ -102,7 +102,7 @@ class Kill:
             self._struck.set()
         await self._cluster.wait_for_failover(self._topic, led, self.broker_id)
         await self._until_served()
-        say(f"  {self.doing}: others lead and serve them; broker {self.broker_id} is started again")
+        say(f"  {self.doing}: failover complete; restarting broker {self.broker_id}")
         await self._cluster.restart(self.broker_id)
         await self._cluster.wait_in_sync(self._topic)
         seconds = self._clock.monotonic() - began
@@ -136,7 +136,7 @@ class Kill:
     def verdict(self) -> str:
         """One line for the end. Raises `FlyqError` when nobody was kept waiting: then nothing was shown."""
         if self.outage.partition < 0:
-            raise FlyqError(f"{self.doing}: no partition of broker {self.broker_id} was used after its end")
+            raise FlyqError(f"{self.doing}: no partition of broker {self.broker_id} was used after the kill")
         return (
             f"time without service while {self.doing}: {self.outage.seconds:.2f} s "
             f"(broker {self.broker_id} killed, partition {self.outage.partition})"

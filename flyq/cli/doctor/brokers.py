@@ -1,4 +1,4 @@
-"""What `flyq doctor` finds at addresses and brokers: pure judgements over the facts."""
+"""Doctor checks for addresses and brokers, without I/O."""
 
 from __future__ import annotations
 
@@ -31,15 +31,13 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
     for one in facts.bootstrap:
         what = f"bootstrap {one.address}"
         if one.broker_id is not None:
-            seen = f"broker {one.broker_id} of cluster {one.cluster_id} answers in {one.took_ms:g} ms"
+            seen = f"broker {one.broker_id} of cluster {one.cluster_id} responded in {one.took_ms:g} ms"
             yield Finding(OK, codes.BOOTSTRAP_UNREACHABLE, what, seen)
         elif one.error_name == "NotUpgraded":
-            advice = (
-                "give the port that clients use (listen.port, 7171 by default) and a host name that the broker allows"
-            )
+            advice = "use the client port (listen.port, 7171 by default) and a host name that the broker allows"
             yield Finding(ERROR, codes.NOT_FLYQ, what, one.error, advice)
         else:
-            advice = "start the broker, or correct the address; see that no firewall is in between"
+            advice = "start the broker, or check the address and firewall"
             severity = WARNING if answered else ERROR
             yield Finding(severity, codes.BOOTSTRAP_UNREACHABLE, what, one.error, advice)
 
@@ -51,8 +49,8 @@ def advertised(facts: Facts) -> Iterator[Finding]:
         if one.broker_id == one.expected:
             yield Finding(OK, codes.ADVERTISED_UNREACHABLE, what, f"reachable from here, in {one.took_ms:g} ms")
             continue
-        seen = one.error or f"broker {one.broker_id} answers there"
-        advice = "start it; if it runs, set listen.advertise there to an address that clients reach"
+        seen = one.error or f"this address belongs to broker {one.broker_id}"
+        advice = "start the broker; if it is running, set its listen.advertise to an address that clients can reach"
         if one.broker_id is not None:
             advice = "two brokers advertise the same address: correct listen.advertise"
         yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, what, seen, advice)
@@ -66,7 +64,7 @@ def cluster_ids(facts: Facts) -> Iterator[Finding]:
             found.setdefault(one.cluster_id, []).append(one.address)
     if len(found) > 1:
         seen = "; ".join(f"{cluster}: {some(addresses)}" for cluster, addresses in found.items())
-        advice = "these are different clusters: take the addresses of one"
+        advice = "these are different clusters: use the addresses of only one"
         yield Finding(ERROR, codes.CLUSTER_ID, "cluster id", seen, advice)
     elif found:
         yield Finding(OK, codes.CLUSTER_ID, "cluster id", f"{next(iter(found))} everywhere")
@@ -79,24 +77,24 @@ def versions(facts: Facts) -> Iterator[Finding]:
         found.setdefault(one.version, []).append(str(one.broker_id))
     if len(found) > 1:
         seen = "; ".join(f"{version}: {some(sorted(brokers))}" for version, brokers in sorted(found.items()))
-        advice = "finish the upgrade: the same version on all brokers"
+        advice = "upgrade all brokers to the same version"
         yield Finding(WARNING, codes.VERSIONS, "versions of brokers", seen, advice)
     elif found:
         version = next(iter(found))
         if version != facts.version:
             seen = f"brokers are {version}, this command is {facts.version}"
-            yield Finding(INFO, codes.VERSIONS, "versions", seen, "use the command of the same version")
+            yield Finding(INFO, codes.VERSIONS, "versions", seen, "use the same CLI version as the brokers")
         else:
             yield Finding(OK, codes.VERSIONS, "versions", f"{version} everywhere")
     if facts.cluster is not None and facts.cluster.brokers:
         levels = {broker.broker_id: broker.level for broker in facts.cluster.brokers}
         most, now = max(levels.values()), facts.cluster.feature_level
         if behind := sorted(str(broker_id) for broker_id, level in levels.items() if level < most):
-            seen = f"the cluster is at {now}; brokers know levels up to {most}, but not {some(behind)}"
-            advice = "start the newer version there too: until then what needs the level is refused"
+            seen = f"the cluster is at {now}; brokers support levels up to {most}, except broker {some(behind)}"
+            advice = "upgrade the remaining brokers to enable features that need the new level"
             yield Finding(INFO, codes.FEATURE_LEVEL, "feature level", seen, advice)
         else:
-            yield Finding(OK, codes.FEATURE_LEVEL, "feature level", f"{now}; all brokers know levels up to {most}")
+            yield Finding(OK, codes.FEATURE_LEVEL, "feature level", f"{now}; all brokers support levels up to {most}")
 
 
 def _by_broker(facts: Facts) -> dict[int, Probe]:
@@ -107,17 +105,17 @@ def brokers(facts: Facts) -> Iterator[Finding]:
     """What each broker tells of itself."""
     fenced = {broker.broker_id for broker in facts.cluster.brokers if broker.fenced} if facts.cluster else set()
     for number in sorted(fenced):
-        seen = "it is fenced: its heartbeats do not arrive, it leads nothing"
-        advice = "start it, or look into its log why it cannot reach the others"
+        seen = "the broker is fenced after missing heartbeats and leads no partitions"
+        advice = "start the broker, or check its log for connection errors"
         yield Finding(ERROR, codes.BROKER_FENCED, f"broker {number}", seen, advice)
     for number, broker in sorted(facts.brokers.items()):
         what = f"broker {number}"
         if broker.about is None:
             if broker.error_name == "UnknownApi":
-                advice = "update it to this version"
-                yield Finding(INFO, codes.NOT_TOLD, what, "it is older and tells nothing of itself", advice)
+                advice = "upgrade the broker to this version"
+                yield Finding(INFO, codes.NOT_TOLD, what, "the broker is too old to report diagnostics", advice)
             else:
-                advice = "see whether its process runs, and its log"
+                advice = "check the broker's process and log"
                 yield Finding(ERROR, codes.BROKER_UNREACHABLE, what, broker.error, advice)
             continue
         wrong = [finding for check in _CHECKS for finding in check(what, broker, broker.about, facts.now_ms)]
@@ -145,7 +143,7 @@ def _clock(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int
     if about.wall_ms >= 0 and off > CLOCK_MS:
         way = "ahead of" if broker.ahead_ms > 0 else "behind"
         seen = f"its clock is {short_seconds(abs(broker.ahead_ms) / 1000)} {way} this machine's"
-        advice = "let both follow a time server: timestamps, retention and certificates depend on it"
+        advice = "synchronize both clocks with NTP: timestamps, retention and certificates depend on them"
         yield Finding(ERROR if off > CLOCK_FAR_MS else WARNING, codes.CLOCK, what, seen, advice)
 
 
@@ -154,24 +152,24 @@ def _disk(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int)
         seen = (
             f"{format_size(about.disk_free)} of {format_size(about.disk_total)} are free"  # with less it says so itself
         )
-        advice = "shorten retention, delete topics, or give it a larger disk"
+        advice = "shorten retention, delete topics, or add disk space"
         yield Finding(WARNING, codes.DISK_FULL, what, seen, advice)
     if about.filesystem in IN_MEMORY:
-        seen = f"its data folder is on {about.filesystem}: nothing of it survives the machine"
+        seen = f"its data directory is on {about.filesystem}: data is lost on reboot"
         yield Finding(WARNING, codes.FILESYSTEM, what, seen, "move broker.data_dir to a disk")
     elif about.filesystem in REMOTE:
-        seen = f"its data folder is on {about.filesystem}: flushes may mean less there than on a local disk"
+        seen = f"its data directory is on {about.filesystem}: fsync may be less durable than on a local disk"
         yield Finding(WARNING, codes.FILESYSTEM, what, seen, "use a local disk with ext4 or xfs")
 
 
 def _fsync(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     if about.fsync.count >= ENOUGH and about.fsync.p99_us > SLOW_FSYNC_US:
-        seen = f"1 of 100 flushes takes more than {SLOW_FSYNC_US // 1000} ms (p50 {about.fsync.p50_us / 1000:g} ms)"
-        advice = "acks=all waits for these: a faster disk, or fewer programs on it"
+        seen = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {about.fsync.p50_us / 1000:g} ms)"
+        advice = "acks=all waits for fsync: use a faster disk or reduce other I/O"
         yield Finding(WARNING, codes.SLOW_FSYNC, what, seen, advice)
     if about.loop_lag.count >= ENOUGH and about.loop_lag.p99_us > LATE_LOOP_US:
-        seen = f"1 of 100 timers ran more than {LATE_LOOP_US // 1000} ms late: the broker has too little CPU"
-        advice = "see what else runs there; more brokers, or a faster machine"
+        seen = f"event loop lag p99 exceeds {LATE_LOOP_US // 1000} ms: the broker is short of CPU"
+        advice = "reduce other load, or use more brokers or a faster machine"
         yield Finding(WARNING, codes.LOOP_LAG, what, seen, advice)
 
 
@@ -190,13 +188,15 @@ def _certificates(what: str, broker: BrokerFacts, about: DescribeBrokerResponse,
     for certificate in about.certificates:
         left = certificate.expires_ms - now_ms
         if left < CERTIFICATE_DAYS * DAY_MS:
-            when = f"ends in {max(0, left) // DAY_MS} days" if left > 0 else "has expired"
-            advice = "make a new one and restart the broker, one broker after the other (docs/operations/deploy.md)"
+            when = f"expires in {max(0, left) // DAY_MS} days" if left > 0 else "has expired"
+            advice = "renew the certificate and restart the brokers one at a time (docs/operations/deploy.md)"
             severity = WARNING if left > 0 else ERROR
             yield Finding(severity, codes.CERTIFICATE, what, f"its {certificate.use} certificate {when}", advice)
     if about.exposed:
-        seen = "clients of other machines reach it in plain text"
-        yield Finding(WARNING, codes.PLAIN_TEXT, what, seen, "listen on loopback, or only in a network that is trusted")
+        seen = "the broker accepts plaintext connections from other machines"
+        yield Finding(
+            WARNING, codes.PLAIN_TEXT, what, seen, "enable TLS, or listen only on loopback or a trusted network"
+        )
 
 
 _CHECKS = (_own_reasons, _clock, _disk, _fsync, _files, _certificates)

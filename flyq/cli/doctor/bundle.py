@@ -1,5 +1,6 @@
-"""`flyq doctor --bundle`: what was asked, as a zip for whoever is to help. No records, keys, passwords, or what groups
-committed; bounded in size.
+"""`flyq doctor --bundle`: a size-limited zip of diagnostics.
+
+It contains no records, keys, passwords or committed offsets.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from flyq.model.times import format_time_ms
 
 MOST_OF_A_FILE = 4 * 1024 * 1024
 MOST_IN_ALL = 32 * 1024 * 1024
-_CUT = "\n... cut here: it was larger than the bundle takes\n"
+_CUT = "\n... truncated at the bundle size limit\n"
 
 
 def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
@@ -27,8 +28,8 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
     found = {
         "README.txt": (
             f"flyq doctor {facts.version}, {format_time_ms(facts.now_ms)}\n"
-            "What a cluster told of itself, and what was found (findings.json; docs/runbook.md has an entry for each\n"
-            "code). It holds names of topics and groups, addresses and settings; no records, keys or passwords.\n"
+            "Cluster diagnostics and findings (findings.json; docs/runbook.md explains each code).\n"
+            "Contains topic and group names, addresses and settings; no records, keys or passwords.\n"
         ),
         "findings.json": _json([finding.row() for finding in findings]),
         "addresses.json": _json({"bootstrap": whole["bootstrap"], "advertised": whole["advertised"]}),

@@ -1,4 +1,4 @@
-"""What `flyq doctor` finds in consensus, partitions, groups and configurations: pure judgements over the facts."""
+"""Doctor checks for the metadata quorum, partitions, groups and configuration, without I/O."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ INDEX_STALE_SECONDS = 600
 """Indexes are built in the background; the alert FlyqIndexStale has the same."""
 _SEVERITY: Mapping[str, str] = {codes.UNDER_REPLICATED: WARNING, codes.FOLLOWER_LAG: WARNING}
 _ADVICE: Mapping[str, str] = {
-    codes.OFFLINE: "look into that broker's log: damaged or no room on its disk",
-    codes.LEADERLESS: "start the brokers that have an eligible copy; flyq admin partitions describe names them",
+    codes.OFFLINE: "check the broker's log for corruption or a full disk",
+    codes.LEADERLESS: "start the brokers with an eligible replica; flyq admin partitions describe lists them",
     codes.UNDER_MIN_ISR: "start the brokers that are missing: acks=all is refused until then",
     codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
-    codes.FOLLOWER_LAG: "see disk and network of the follower: it is about to fall out of sync",
+    codes.FOLLOWER_LAG: "check the follower's disk and network: it is about to leave the ISR",
 }
 
 
@@ -33,30 +33,30 @@ def raft(facts: Facts) -> Iterator[Finding]:
     voters = sorted({voter.node_id for told in facts.raft.values() for voter in told.voters})
     leaders = sorted(node for node, told in facts.raft.items() if told.role == "leader" and told.has_lease)
     if facts.cluster.controller is None or not leaders:
-        seen = "no broker leads the metadata: nothing can be changed, no leader can be elected"
-        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", seen, "start brokers until a majority runs")
+        seen = "no controller is elected: metadata changes and leader elections are unavailable"
+        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", seen, "start a majority of the brokers")
     silent = [voter for voter in voters if voter not in facts.raft]
     if silent:
         left = len(voters) - len(silent)
         spare = left - (len(voters) // 2 + 1)
         brokers = f"broker{'s' if len(silent) > 1 else ''} {', '.join(map(str, silent))}"
-        names = f"{brokers} (of {len(voters)} voters) cannot be asked"
+        names = f"{brokers} (of {len(voters)} voters) did not respond"
         if spare < 0:
             yield Finding(ERROR, codes.QUORUM, "raft", f"{names}: fewer than a majority are left", "start them")
         else:
-            more = "none more may go" if spare == 0 else f"{spare} more may go"
+            more = "one more failure loses the quorum" if spare == 0 else f"{spare} more can fail"
             yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{names}: {more}", "start them")
     newest = max((told.commit for told in facts.raft.values()), default=0)
     for node, told in sorted(facts.raft.items()):
         if newest - told.applied > RAFT_BEHIND:
             seen = f"it has applied {told.applied:,} of {newest:,} metadata commands"
-            advice = "wait, if it has just been started; else see its disk and CPU"
+            advice = "wait if the broker has just started; otherwise check its disk and CPU"
             yield Finding(WARNING, codes.RAFT_BEHIND, f"broker {node}", seen, advice)
         if told.writer_stalled:
-            seen = "its disk does not take the metadata's journal: it cannot vote"
-            yield Finding(ERROR, codes.WRITER_STALLED, f"broker {node}", seen, "see the disk of that broker")
+            seen = "the broker cannot write the metadata journal, so it cannot vote"
+            yield Finding(ERROR, codes.WRITER_STALLED, f"broker {node}", seen, "check the broker's disk")
     if leaders and not silent:
-        seen = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters answer"
+        seen = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters respond"
         yield Finding(OK, codes.QUORUM, "raft", seen)
 
 
@@ -88,7 +88,7 @@ def groups(facts: Facts) -> Iterator[Finding]:
     live = {broker.broker_id for broker in facts.cluster.brokers if not broker.fenced}
     orphans = [_text(group.group) for group in facts.groups if group.coordinator not in live]
     if orphans:
-        advice = "a coordinator is elected within seconds; if not, see what is wrong with raft and the brokers"
+        advice = "a coordinator should be elected within seconds; if not, check the raft and broker findings"
         yield Finding(ERROR, codes.COORDINATOR, f"{len(orphans)} groups", f"{some(orphans)}: no coordinator", advice)
     elif facts.groups:
         yield Finding(OK, codes.COORDINATOR, "groups", f"{len(facts.groups)} have a coordinator")
@@ -107,7 +107,7 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
             late[at.group] = max(late.get(at.group, (0.0, "")), (at.seconds, seen))
     if late:
         seen = "behind by " + some([seen for _, seen in sorted(late.values(), reverse=True)])
-        advice = "flyq admin groups describe shows who works on it: start consumers, or delete a group nobody needs"
+        advice = "check members with flyq admin groups describe; start consumers, or delete the group if it is unused"
         yield Finding(WARNING, codes.CONSUMER_LAG, f"{len(late)} group{'s' if len(late) > 1 else ''}", seen, advice)
 
 
@@ -116,20 +116,18 @@ def indexes(facts: Facts) -> Iterator[Finding]:
     lasting: list[str] = []
     building: list[str] = []
     for broker, index in facts.indexes:
-        why = index.gaps[0].reason if index.gaps else "not all is indexed"
+        why = index.gaps[0].reason if index.gaps else "incomplete"
         seen = f"{index.kind} of {index.topic}-{index.partition} on broker {broker} ({why})"
         if index.stale_ms > INDEX_STALE_SECONDS * 1000:
             lasting.append(seen)
         elif index.rebuilding:
             building.append(seen)
     if lasting:
-        advice = (
-            "see that broker's CPU and disk; flyq admin indexes describe says what is missing, rebuild makes it anew"
-        )
+        advice = "check the broker's CPU and disk; see flyq admin indexes describe for gaps and rebuild to repair them"
         seen = f"not complete for {INDEX_STALE_SECONDS // 60} minutes: {some(lasting)}"
         yield Finding(WARNING, codes.INDEX_STALE, _count(lasting), seen, advice)
     if building:
-        advice = "wait; flyq admin indexes list shows how far it is"
+        advice = "wait; flyq admin indexes list shows the progress"
         yield Finding(INFO, codes.INDEX_STALE, _count(building), f"being built: {some(building)}", advice)
 
 
@@ -142,7 +140,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
     for broker, info in facts.compaction:
         if info.failure:
             what = f"{info.topic}-{info.partition} on broker {broker}"
-            advice = "it is tried again each minute; flyq admin compaction run tries at once"
+            advice = "the broker retries every minute; flyq admin compaction run retries now"
             yield Finding(WARNING, codes.COMPACTION, what, f"compaction failed: {info.failure}", advice)
 
 
@@ -155,14 +153,14 @@ def configurations(facts: Facts) -> Iterator[Finding]:
     loose = [t.name for t in topics if _replicas(t) <= 2 and _value(t, "flush.policy") == "os"]
     loose_many = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "flush.policy") == "os"]
     yield from _risk(
-        WARNING, single, "one copy only: with its broker's disk all records are gone", "make it anew with -r 3"
+        WARNING, single, "replication factor 1: a disk failure loses all records", "recreate the topic with -r 3"
     )
     advice = "set min.insync.replicas=2"
-    yield from _risk(WARNING, alone, "min.insync.replicas=1: acks=all may mean one copy only", advice)
-    seen = "flush.policy=os with few copies: a power cut loses acknowledged records"
+    yield from _risk(WARNING, alone, "min.insync.replicas=1: acks=all may be satisfied by a single replica", advice)
+    seen = "flush.policy=os with few replicas: a power failure loses acknowledged records"
     yield from _risk(WARNING, loose, seen, "set flush.policy=group")
-    seen = "flush.policy=os: a power cut of all brokers at once loses acknowledged records"
-    yield from _risk(INFO, loose_many, seen, "set flush.policy=group, unless that is accepted")
+    seen = "flush.policy=os: a power failure on all brokers at once loses acknowledged records"
+    yield from _risk(INFO, loose_many, seen, "set flush.policy=group, unless this risk is acceptable")
 
 
 def _risk(severity: str, names: list[str], seen: str, advice: str) -> Iterable[Finding]:
@@ -180,8 +178,8 @@ def _value(topic: TopicDescription, key: str) -> str:
 
 def failed_checks(facts: Facts) -> Iterator[Finding]:
     """What could not be asked, of brokers that answer at all."""
-    advice = "ask again once the rest is in order"
+    advice = "resolve the other findings and run flyq doctor again"
     silent = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
     for what, why in sorted(facts.failed_checks.items()):
         if not what.endswith(silent):
-            yield Finding(WARNING, codes.NOT_TOLD, what, f"could not be asked: {why}", advice)
+            yield Finding(WARNING, codes.NOT_TOLD, what, f"could not be checked: {why}", advice)

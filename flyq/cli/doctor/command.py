@@ -1,4 +1,4 @@
-"""`flyq doctor`: what is wrong with a cluster, and what to do about it."""
+"""`flyq doctor`: diagnose a cluster and suggest fixes."""
 
 from __future__ import annotations
 
@@ -40,16 +40,17 @@ CHECKS = (
 
 
 @click.command(epilog=EXIT_CODES)
-@click.option(
-    "--bundle", metavar="FILE", help="Write what was asked and found to FILE, a zip without records or secrets."
-)
-@click.option("--ignore", metavar="CODE,...", help="Findings of these codes do not count.")
+@click.option("--bundle", metavar="FILE", help="Write diagnostics to FILE, a zip without records or secrets.")
+@click.option("--ignore", metavar="CODE,...", help="Ignore findings with these codes.")
 @format_option
 @target_options
 def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) -> int:
-    """Look for what is wrong with a cluster: addresses, versions, certificates, clocks, disks, consensus, partitions,
-    groups and their lag, compaction, indexes, settings. Each finding says what was seen and what to do, and names its
-    entry in docs/runbook.md. Ends with code 10 when something is wrong, with 5 when nobody could be asked."""
+    """Diagnose cluster problems and suggest fixes.
+
+    Checks addresses, versions, certificates, clocks, disks, the metadata quorum, partitions, groups, lag,
+    compaction, indexes and settings. Each finding names its entry in docs/runbook.md. Exits with 10 if there is a
+    problem, or 5 if no broker is reachable.
+    """
     ignored = _codes(ignore)
     facts = run_async(collect(target, metrics=bundle is not None))
     found = [finding for finding in findings(facts) if finding.code not in ignored or not finding.wrong]
@@ -75,7 +76,7 @@ def _codes(text: str | None) -> Iterable[str]:
     wanted = [part.strip() for part in (text or "").split(",") if part.strip()]
     for code in wanted:
         if code not in CODES:
-            raise UsageError(f"there is no finding {code!r}{did_you_mean(code, sorted(CODES))}")
+            raise UsageError(f"unknown finding {code!r}{did_you_mean(code, sorted(CODES))}")
     return wanted
 
 

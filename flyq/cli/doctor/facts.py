@@ -1,4 +1,4 @@
-"""What `flyq doctor` asks a cluster: each question for itself, so that one that is not answered hides nothing else."""
+"""Collect diagnostics for `flyq doctor`. Requests are independent, so one failure does not hide other results."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class BrokerFacts(msgspec.Struct):
 
 class Facts(msgspec.Struct):
     """All that was asked. `cluster` None = nobody could be asked; `partitions` are the unhealthy ones, `behind` where
-    groups have something to read, `indexes` those with gaps, by broker; `failed_checks` says what could not be learned, and
+    groups have something to read, `indexes` those with gaps, by broker; `failed_checks` lists what is missing, and
     why."""
 
     now_ms: int = 0
@@ -164,7 +164,7 @@ async def _asked(facts: Facts, what: str, question: Awaitable[Any], otherwise: A
     except FlyqError as error:
         facts.failed_checks[what] = error.message
     except TimeoutError:
-        facts.failed_checks[what] = f"there was no answer within {_QUESTION_SECONDS:g} s"
+        facts.failed_checks[what] = f"no response within {_QUESTION_SECONDS:g} s"
     return otherwise
 
 
@@ -187,7 +187,7 @@ async def _about(connection: Connection) -> BrokerFacts:
         async with asyncio.timeout(_PROBE_SECONDS):
             answer, _ = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
     except TimeoutError:
-        raise BrokerUnreachable(f"it did not answer within {_PROBE_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no response within {_PROBE_SECONDS:g} s") from None
     after = clock.wall_ms()
     assert isinstance(answer, b.DescribeBrokerResponse)
     return BrokerFacts(answer, answer.wall_ms - (before + after) / 2, (after - before) / 2)
@@ -206,5 +206,5 @@ async def _metrics(connection: Connection) -> str:
         async with asyncio.timeout(_QUESTION_SECONDS):
             _, payload = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(metrics=True))
     except TimeoutError:
-        raise BrokerUnreachable(f"it did not tell them within {_QUESTION_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no response within {_QUESTION_SECONDS:g} s") from None
     return bytes(payload).decode("utf-8", "replace")

@@ -1,4 +1,4 @@
-"""A finding of `flyq doctor`: how bad, what was seen, what to do."""
+"""A doctor finding: severity, observation and suggested fix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flyq exporter`: lag of groups and health of partitions of a whole cluster for Prometheus, at one address."""
+"""`flyq exporter`: serve cluster-wide consumer lag and partition health to Prometheus."""
 
 from __future__ import annotations
 
@@ -29,12 +29,18 @@ _EVERYTHING, _NOTHING = ".*", ""
 
 
 @click.command(epilog=EXIT_CODES)
-@click.option("--listen", default="127.0.0.1:9308", show_default=True, metavar="HOST:PORT", help="Serve /metrics here.")
-@click.option("--interval", default="10s", show_default=True, metavar="DURATION", help="Between two looks.")
-@click.option("--topics", default=_EVERYTHING, metavar="REGEX", help="Only topics whose whole name fits.")
-@click.option("--exclude-topics", default=_NOTHING, metavar="REGEX", help="None of these topics.")
-@click.option("--groups", default=_EVERYTHING, metavar="REGEX", help="Only groups whose whole id fits.")
-@click.option("--exclude-groups", default=_NOTHING, metavar="REGEX", help="None of these groups.")
+@click.option(
+    "--listen",
+    default="127.0.0.1:9308",
+    show_default=True,
+    metavar="HOST:PORT",
+    help="Address for the /metrics endpoint.",
+)
+@click.option("--interval", default="10s", show_default=True, metavar="DURATION", help="Polling interval.")
+@click.option("--topics", default=_EVERYTHING, metavar="REGEX", help="Only topics that fully match.")
+@click.option("--exclude-topics", default=_NOTHING, metavar="REGEX", help="Exclude topics that fully match.")
+@click.option("--groups", default=_EVERYTHING, metavar="REGEX", help="Only groups that fully match.")
+@click.option("--exclude-groups", default=_NOTHING, metavar="REGEX", help="Exclude groups that fully match.")
 @target_options
 def exporter(
     target: Target,
@@ -45,10 +51,10 @@ def exporter(
     groups: str,
     exclude_groups: str,
 ) -> None:
-    """Serve Prometheus metrics of a whole cluster: the lag of its groups, the health of its partitions.
+    """Export consumer lag and partition health to Prometheus.
 
-    The cluster is looked at once every --interval, however many ask. While no broker answers flyq_up is 0. Metrics have
-    FlyQ's names and those of kafka_exporter. SIGINT and SIGTERM stop it.
+    Polls the cluster once per --interval, regardless of scrapes. flyq_up is 0 while no broker responds. Metrics
+    have both FlyQ and kafka_exporter names. Stop with SIGINT or SIGTERM.
     """
     from flyq.cli.exporter.snapshot import ClusterPoller, chosen
 
@@ -148,7 +154,7 @@ class Exporter:
         if trouble and not self._trouble:
             note(f"flyq: warning: {trouble}")
         elif self._trouble and not trouble:
-            note("the cluster answers again")
+            note("the cluster is reachable again")
         self._trouble = trouble
         seconds = loop.time() - began
         self._page, self._content_type = await asyncio.to_thread(lambda: render(snapshots(look, seconds)))

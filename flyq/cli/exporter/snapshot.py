@@ -1,4 +1,4 @@
-"""What `flyq exporter` knows of a cluster after a look at it: partitions, and how far each group is in each of them."""
+"""Poll a cluster for a snapshot of partition state and consumer lag."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> NameFilt
         try:
             found.append(re.compile(text))
         except re.error as error:
-            raise UsageError(f"{text!r} is no regular expression: {error}") from None
+            raise UsageError(f"{text!r} is not a regular expression: {error}") from None
     return NameFilter(*found)
 
 
@@ -95,7 +95,7 @@ class ClusterPoller:
             async with asyncio.timeout(_LOOK_SECONDS):
                 sample = await take_sample(client, SampleRequest(groups=self._chosen.has_group))
         except TimeoutError:
-            raise RequestTimedOut(f"the brokers did not answer within {_LOOK_SECONDS:g} s") from None
+            raise RequestTimedOut(f"the brokers did not respond within {_LOOK_SECONDS:g} s") from None
         states = [state for state in sample.states if self._chosen.has_topic(state.topic)]
         positions, left_out = await self._positions(client, sample, states)
         return ClusterSnapshot(

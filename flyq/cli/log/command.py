@@ -1,4 +1,4 @@
-"""`flyq log`: segment files, offline. PATH is a data folder, a partition's folder, or one .log file."""
+"""`flyq log`: inspect and repair segment files offline."""
 
 from __future__ import annotations
 
@@ -39,20 +39,25 @@ path_argument = click.argument("path")
 
 @click.group(epilog=EXIT_CODES)
 def log() -> None:
-    """Look at and repair segment files, offline.
+    """Inspect and repair segment files offline.
 
-    PATH is a broker's data folder, a partition's folder in it, or one .log file.
+    PATH is a data directory, a partition directory or a .log file.
     """
 
 
 @log.command(epilog=EXIT_CODES)
 @path_argument
 @click.option("--print-data", is_flag=True, help="Print the records too.")
-@click.option("--from-offset", type=click.IntRange(0), default=0, metavar="N", help="Start with the batch of offset N.")
+@click.option(
+    "--from-offset", type=click.IntRange(0), default=0, metavar="N", help="Start at the batch that contains offset N."
+)
 @click.option("-n", "--count", type=click.IntRange(1), help="Stop after COUNT batches.")
 @format_option
 def dump(path: str, print_data: bool, from_offset: int, count: int | None, form: str) -> None:
-    """Print every batch; with --format json one JSON document a line."""
+    """Print record batches.
+
+    With --format json, prints one JSON document per line.
+    """
     left = count
     for number, batch in enumerate(_batches(path, from_offset)):
         if number == 0 and form != JSON:
@@ -96,9 +101,10 @@ def _batches(path: str, from_offset: int) -> Iterator[offline.FoundBatch]:
 @click.option("--deep", is_flag=True, help="Decode every record too.")
 @format_option
 def verify(path: str, deep: bool, form: str) -> int:
-    """Check everything: checksums, gaps, leader epochs, indexes. Exit code 10 when something is wrong.
+    """Verify checksums, offsets, leader epochs and indexes.
 
-    What a crash leaves behind all that was flushed (`tail`) is shown and does not count: the broker cuts it.
+    Exits with 10 if there is a problem. An incomplete write after the flushed data (`tail`) is reported but is
+    not an error: the broker truncates it at startup.
     """
     rows = [
         msgspec.structs.asdict(problem)
@@ -134,7 +140,10 @@ def _secondary_problems(folder: str) -> list[offline_verify.Problem]:
 @path_argument
 @format_option
 def stat(path: str, form: str) -> None:
-    """Print segments in numbers: records, bytes, codecs, index density; and the files of secondary indexes."""
+    """Show segment and index statistics.
+
+    Includes records, bytes, codecs, index density and secondary index files.
+    """
     folders = [stat_document(folder, offline.stat(FS, folder), find_files(FS, folder)) for folder in _folders(path)]
     rows = [segment for folder in folders for segment in folder["segments"]]
     emit(form, {"folders": folders}, rows, SEGMENT_COLUMNS)
@@ -146,16 +155,16 @@ def stat(path: str, form: str) -> None:
 
 @log.command(epilog=EXIT_CODES)
 @path_argument
-@click.option("--index-strategy", default="sparse-bytes", show_default=True, metavar="NAME", help="How to index.")
-@click.option("--index-interval-bytes", metavar="SIZE", help="Distance of entries of sparse-bytes.  [default: 4096]")
-@click.option("--index-interval-records", metavar="N", help="Distance of entries of sparse-records.  [default: 1000]")
-@click.option("--index-interval-ms", metavar="TIME", help="Distance of entries of sparse-time.  [default: 1s]")
+@click.option("--index-strategy", default="sparse-bytes", show_default=True, metavar="NAME", help="Index strategy.")
+@click.option("--index-interval-bytes", metavar="SIZE", help="Entry interval for sparse-bytes.  [default: 4096]")
+@click.option("--index-interval-records", metavar="N", help="Entry interval for sparse-records.  [default: 1000]")
+@click.option("--index-interval-ms", metavar="TIME", help="Entry interval for sparse-time.  [default: 1s]")
 @dry_run_option
 @format_option
 def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **distances: str | None) -> None:
-    """Rebuild the indexes of segments from their records. The broker must not run.
+    """Rebuild segment indexes while the broker is stopped.
 
-    A broker that starts rebuilds by itself what is missing or stale; this is for doing it before.
+    A broker rebuilds missing or stale indexes when it starts; this command does that work in advance.
     """
     configs = {"index.strategy": index_strategy}
     configs |= {name.replace("_", "."): text for name, text in distances.items() if text is not None}
@@ -175,12 +184,12 @@ def _folders(path: str) -> list[str]:
     """The partition folders of a data folder; any other path stands for itself. Raises `UnknownPartition`."""
     path = path.rstrip("/") or "/"
     if not FS.exists(path):
-        raise UnknownPartition(f"{path} does not exist; name a data folder, a partition's folder or a .log file")
+        raise UnknownPartition(f"{path} does not exist; specify a data directory, a partition directory or a .log file")
     if not FS.exists(f"{path}/{FOLDER_META}"):
         return [path]
     folders = [f"{path}/{name}" for name in sorted(partition_folders(FS, path))]
     if not folders:
-        raise UnknownPartition(f"{path} holds no partitions")
+        raise UnknownPartition(f"{path} contains no partitions")
     return folders
 
 

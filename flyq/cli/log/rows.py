@@ -1,4 +1,4 @@
-"""What `flyq log` shows of batches, records and segments: the fixed schema of its JSON, and the table's columns."""
+"""JSON rows and table columns for the batches, records and segments in `flyq log`."""
 
 from __future__ import annotations
 

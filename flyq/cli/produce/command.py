@@ -1,4 +1,4 @@
-"""`flyq produce`: lines, arguments or a file into a topic."""
+"""`flyq produce`: write records from arguments, standard input or a file."""
 
 from __future__ import annotations
 
@@ -106,9 +106,11 @@ def explained(error: FlyqError) -> str:
 @click.command(epilog=EXIT_CODES)
 @click.argument("topic")
 @click.argument("messages", nargs=-1, metavar="[MESSAGE]...")
-@click.option("-k", "--key", help="Key of every record that has none of its own.")
-@click.option("-K", "--key-delimiter", metavar="DELIM", help="A line is KEY, DELIM, VALUE. \\t is a tab.")
-@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Header of every record.")
+@click.option("-k", "--key", help="Key for records that have none.")
+@click.option(
+    "-K", "--key-delimiter", metavar="DELIM", help="Split each line into key and value at DELIM. \\t is a tab."
+)
+@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Add this header to every record.")
 @click.option("-p", "--partition", type=click.IntRange(0), help="Write to this partition.")
 @click.option(
     "-f",
@@ -116,22 +118,31 @@ def explained(error: FlyqError) -> str:
     default="value",
     show_default=True,
     metavar="FORMAT",
-    help="A line is a value, json (as consume -f json writes it), or a text with %k %v %h %d such as '%k:%v'.",
+    help="Input format: value, json (as written by consume -f json), or a format string with %k %v %h %d, such as "
+    "'%k:%v'.",
 )
 @click.option("--input-file", metavar="FILE", help="Read lines from FILE, not from standard input.")
 @click.option("--text", "as_text", is_flag=True, help="Read text: accept CRLF and a byte order mark, skip blank lines.")
-@click.option("-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True)
-@click.option("--acks", type=click.Choice(("0", "1", "all")), default="all", show_default=True)
+@click.option(
+    "-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True, help="Compression codec."
+)
+@click.option(
+    "--acks",
+    type=click.Choice(("0", "1", "all")),
+    default="all",
+    show_default=True,
+    help="Acknowledgements to wait for.",
+)
 @click.option(
     "-n", "--count", type=click.IntRange(1), help="Stop after COUNT records; MESSAGEs are repeated until then."
 )
-@click.option("--rate", metavar="N/s", help="At most N records a second.")
+@click.option("--rate", metavar="N/s", help="Send at most N records per second.")
 @click.option(
     "-Z", "--empty-is-null", is_flag=True, help="Empty keys and values are null (a null value is a tombstone)."
 )
-@click.option("--create-topic", is_flag=True, help="Create the topic when there is none.")
+@click.option("--create-topic", is_flag=True, help="Create the topic if it does not exist.")
 @progress_option
-@click.option("--format", "form", type=click.Choice(FORMATS), help="Print a summary in this form.")
+@click.option("--format", "form", type=click.Choice(FORMATS), help="Print a summary in this format.")
 @target_options
 def produce(
     target: Target,
@@ -159,7 +170,7 @@ def produce(
     lines before it are written.
     """
     if messages and input_file is not None:
-        raise UsageError("give MESSAGEs or --input-file, not both")
+        raise UsageError("pass MESSAGEs or --input-file, not both")
     parse = line_parser(
         record_format,
         key=None if key is None else argument_bytes(key),
@@ -271,7 +282,7 @@ async def _batches(job: Job) -> AsyncIterator[list[Message]]:
     splitter = LineSplitter()
     source = open_input(job.input_file)
     if source.isatty():
-        note("one record a line; Ctrl-D ends")
+        note("enter one record per line; press Ctrl-D to finish")
     async for data in _with_end(source, text=job.text):
         lines = splitter.finish() if data is None else splitter.feed(data)
         while True:
@@ -341,7 +352,7 @@ def _parse_rate(text: str | None) -> float | None:
     except ValueError:
         rate = 0.0
     if not 0 < rate <= 1e9:
-        raise UsageError(f"--rate takes records a second such as 100/s, not {text!r}")
+        raise UsageError(f"--rate takes records per second, such as 100/s, not {text!r}")
     return rate
 
 

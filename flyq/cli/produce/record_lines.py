@@ -1,4 +1,4 @@
-"""Lines of standard input or a file to records: binary safe, bounded, one record a line."""
+"""Parse input lines into records. Parsing is binary-safe, and line length is limited."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class LineSplitter:
 
     def _keep(self, data: bytes) -> None:
         if len(self._rest) + len(data) > self._limit:
-            raise UsageError(f"line {self.count + 1} has more than {self._limit} bytes, which no record may have")
+            raise UsageError(f"line {self.count + 1} has more than {self._limit} bytes, the maximum record size")
         self._rest += data
 
     def _take(self) -> bytes:
@@ -144,9 +144,9 @@ def parse_json(line: bytes) -> Message:
             # Concatenated files have byte order marks after the first line too.
             record = _foreign_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
     except UnicodeDecodeError:
-        raise UsageError("is not text in UTF-8; save the input as UTF-8") from None
+        raise UsageError("is not valid UTF-8; save the input as UTF-8") from None
     except (msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f"is not a record in JSON: {error}; each line must hold one object in UTF-8") from None
+        raise UsageError(f"is not a valid JSON record: {error}; each line must hold one object in UTF-8") from None
     if record.value is msgspec.UNSET:
         if record.key is None and not record.headers:
             raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
@@ -186,7 +186,7 @@ def _plain(what: str, value: Any) -> bytes | None:
         try:
             return value.encode()
         except UnicodeEncodeError:
-            raise UsageError(f"{what} holds text that has no UTF-8 form") from None
+            raise UsageError(f"{what} cannot be encoded as UTF-8") from None
     if isinstance(value, dict) and list(value) == ["base64"] and isinstance(value["base64"], str):
         try:
             return base64.b64decode(value["base64"], validate=True)
@@ -207,7 +207,7 @@ def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes 
     def parse(line: bytes) -> Message:
         found = _match(pieces, line)
         if found is None:
-            raise UsageError(f"does not fit the format {form!r}")
+            raise UsageError(f"does not match the format {form!r}")
         timestamp = found.get("d")
         if timestamp is not None and not timestamp.isdigit():
             raise UsageError(f"has the timestamp {timestamp[:40]!r}, which is not a number of milliseconds")
@@ -223,11 +223,11 @@ def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes 
 
 def _check_tokens(form: str, pieces: list[bytes | str], tokens: list[str]) -> None:
     if not set(tokens) <= set("kvhd"):
-        raise UsageError(f"-f {form!r}: a record to produce is read from %k, %v, %h and %d only")
+        raise UsageError(f"-f {form!r}: produce supports %k, %v, %h and %d only")
     if "v" not in tokens or len(set(tokens)) != len(tokens):
-        raise UsageError(f"-f {form!r} must name %v, and each token once")
+        raise UsageError(f"-f {form!r} must contain %v and must not repeat a token")
     if any(isinstance(a, str) and isinstance(b, str) for a, b in pairwise(pieces)):
-        raise UsageError(f"-f {form!r} has two tokens with nothing between them, so nobody can tell them apart")
+        raise UsageError(f"-f {form!r} has adjacent tokens; put a delimiter between them")
 
 
 def _match(pieces: list[bytes | str], line: bytes) -> dict[str, bytes] | None:
@@ -262,5 +262,5 @@ def parse_header(text: str) -> tuple[str, bytes | None]:
     """`name=value`; a name alone has no value (null). Raises `UsageError`."""
     name, separator, value = text.partition("=")
     if not name:
-        raise UsageError(f"a header is name=value, not {text!r}")
+        raise UsageError(f"a header must be name=value, not {text!r}")
     return name, value.encode("utf-8", "surrogateescape") if separator else None

@@ -33,12 +33,12 @@ _SAMPLE_SECONDS = 15.0
 
 @click.command(epilog=EXIT_CODES)
 @click.argument("names", nargs=-1, metavar="[TOPIC]...")
-@click.option("--interval", default="2s", show_default=True, metavar="DURATION", help="Between two looks.")
-@click.option("--sort", type=click.Choice(SORTS), default=THROUGHPUT, show_default=True, help="What comes first.")
+@click.option("--interval", default="2s", show_default=True, metavar="DURATION", help="Polling interval.")
+@click.option("--sort", type=click.Choice(SORTS), default=THROUGHPUT, show_default=True, help="Sort order.")
 @click.option(
-    "-n", "--rows", type=click.IntRange(1), help="Topics, partitions, groups at most.  [default: what fits; 20 once]"
+    "-n", "--rows", type=click.IntRange(1), help="Maximum rows per table.  [default: fit the screen; 20 with --once]"
 )
-@click.option("--once", is_flag=True, help="Print one view and end; so it is when standard output is no terminal.")
+@click.option("--once", is_flag=True, help="Print one snapshot and exit. Implied if standard output is not a terminal.")
 @regex_option
 @format_option
 @target_options
@@ -52,10 +52,10 @@ def top(
     regex: bool,
     form: str,
 ) -> None:
-    """Show leaders, in-sync replicas, throughput, and the lag of replicas and groups, again and again until Ctrl-C.
+    """Watch leaders, in-sync replicas, throughput and lag until Ctrl-C.
 
-    Topics come by what is written to them, or the most troubled first; partitions are shown when something is wrong
-    with them, and all of TOPICs that are named. Groups come by their lag.
+    Topics are sorted by write rate or by problems, and groups by lag. Unhealthy partitions are always shown;
+    specify TOPICs to see all their partitions.
     """
     try:
         pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
@@ -87,7 +87,7 @@ class _Watch:
             async with asyncio.timeout(_SAMPLE_SECONDS):
                 now = await take_sample(client, self._asked)
         except TimeoutError:
-            raise RequestTimedOut(f"the brokers did not answer within {_SAMPLE_SECONDS:g} s") from None
+            raise RequestTimedOut(f"the brokers did not respond within {_SAMPLE_SECONDS:g} s") from None
         whole = view(self._last, now, sort=self._sort, every_partition=bool(self._asked.topics))
         if height is None or self.rows is not None:
             most = dict.fromkeys(("topics", "partitions", "groups"), self.rows or _ROWS_ONCE)

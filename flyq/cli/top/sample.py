@@ -1,5 +1,6 @@
-"""What `flyq top` and `flyq exporter` ask a cluster, and what they hold of the answers. What cannot be told now is
-missing from a sample, with the reason; only when no broker answers at all there is none.
+"""Sample cluster state for `flyq top` and `flyq exporter`.
+
+Unavailable data is omitted with a reason. Sampling fails only if no broker responds.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ async def _groups(
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await GroupCalls.of(client.admin).describe(expected)
     except TimeoutError:
-        errors.append(f"groups: the brokers did not tell their offsets within {_GROUPS_SECONDS:g} s")
+        errors.append(f"groups: the brokers did not return offsets within {_GROUPS_SECONDS:g} s")
     except FlyqError as error:
         errors.append(f"groups: {error.message}")
     return listings, {}

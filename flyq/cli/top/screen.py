@@ -1,4 +1,4 @@
-"""How `flyq top` looks: the same tables on a screen that is drawn again and again, or printed once."""
+"""Render the `flyq top` tables, live or once."""
 
 from __future__ import annotations
 
@@ -82,10 +82,10 @@ def head(document: Row) -> list[str]:
     live = sum(broker["state"] == "live" for broker in document["brokers"])
     controller = document["controller"]
     records, size = document["records_per_second"], document["bytes_per_second"]
-    rate = "throughput not known" if records is None else f"{number(records)} records/s, {megabytes(size or 0)} MB/s"
+    rate = "throughput unknown" if records is None else f"{number(records)} records/s, {megabytes(size or 0)} MB/s"
     return [
         f"{format_time_ms(document['at_ms'])}  {live} of {len(document['brokers'])} brokers live, "
-        + ("no broker leads the metadata" if controller is None else f"broker {controller} leads the metadata"),
+        + ("no controller" if controller is None else f"broker {controller} is the controller"),
         f"{rate} in {document['topics_total']:,} topics, {document['partitions_total']:,} partitions: "
         f"{document['leaderless']:,} leaderless, {document['under_min_isr']:,} under min ISR, "
         f"{document['under_replicated']:,} under-replicated",

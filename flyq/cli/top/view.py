@@ -1,6 +1,4 @@
-"""What `flyq top` shows, computed from two samples: throughput, leaders, in-sync replicas, lag; the busiest or the most
-troubled first. Without I/O.
-"""
+"""Compute and sort the `flyq top` rows from two samples, without I/O."""
 
 from __future__ import annotations
 

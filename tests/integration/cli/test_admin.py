@@ -171,7 +171,7 @@ def test_cluster(flyq: Flyq, topic: str, address: str) -> None:
         (["topics", "create", "x", "-p", "0"], "is not in the range"),
         (["topics", "create", "x", "-r", "3"], "replication"),
         (["topics", "create", "a/b"], "contains '/'"),
-        (["topics", "alter", "x"], "nothing is to be changed"),
+        (["topics", "alter", "x"], "no changes specified"),
     ],
 )
 def test_mistakes(flyq: Flyq, arguments: list[str], told: str) -> None:

@@ -87,7 +87,7 @@ def test_a_fenced_broker_and_what_it_costs(brokers: AdminBrokers, ask: Any, admi
     found = ask("cluster", "health", code=10)["reasons"]
     assert found[0] == {
         "what": "broker 3", "code": "broker-fenced", "runbook": "docs/runbook.md#broker-fenced",
-        "reason": "it is fenced: its heartbeats do not arrive, it leads nothing",
+        "reason": "the broker is fenced after missing heartbeats and leads no partitions",
     }  # fmt: skip
     assert {(r["what"].partition("-")[1], r["code"]) for r in found[1:]} == {
         ("", "broker-unreachable"), ("-", "under-replicated"),
@@ -118,7 +118,7 @@ def test_a_voter_that_never_came(brokers: AdminBrokers, ask: Any) -> None:
         raft.voters = (1, 2, 3, 4, 5)
     found = ask("cluster", "health", code=10)["reasons"]
     assert [r["what"] for r in found] == ["broker 4", "broker 5"]
-    assert "never registered" in found[0]["reason"]
+    assert "never joined" in found[0]["reason"]
 
 
 def test_leaderless(brokers: AdminBrokers, ask: Any) -> None:
@@ -246,7 +246,7 @@ def test_recovering_a_partition(brokers: AdminBrokers, admin: Admin, ask: Any) -
     assert isinstance(command, UncleanRecover) and command.reason == "both disks are gone"
     again = admin(*how, "-y")
     assert (again.code, again.out) == (0, b"")
-    assert "nothing is to be recovered" in again.err
+    assert "nothing to recover" in again.err
 
 
 def test_recovery_asks_for_what_it_needs(brokers: AdminBrokers, admin: Admin) -> None:
@@ -277,7 +277,7 @@ def test_brokers(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     assert [row["broker"] for row in described] == [1, 2]
     assert described[1]["endpoints"] == {"client": f"127.0.0.1:{described[1]['port']}"}
     missing = admin("brokers", "describe", 7)
-    assert (missing.code, missing.err) == (4, "flyq: error: there is no broker 7; there are 1, 2, 3\n")
+    assert (missing.code, missing.err) == (4, "flyq: error: there is no broker 7; known brokers: 1, 2, 3\n")
     table = admin("brokers", "describe", 1).out.decode()
     assert "incarnation" in table and "live" not in table
 

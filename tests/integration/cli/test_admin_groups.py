@@ -92,11 +92,11 @@ def test_what_is_filtered_out_is_done_too(flyq: Flyq, topic: str, group: str) ->
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        (["-o", "stored"], "name it with -g"),
-        (["--no-commit"], "name it with -g"),
-        (["--instance", "x"], "name it with -g"),
-        (["-g", "g", "-o", "5"], "reset-offsets lets a group go on elsewhere"),
-        (["-g", "g", "-o", "@1h"], "reset-offsets lets a group go on elsewhere"),
+        (["-o", "stored"], "requires -g"),
+        (["--no-commit"], "require -g"),
+        (["--instance", "x"], "require -g"),
+        (["-g", "g", "-o", "5"], "reset-offsets to change committed offsets"),
+        (["-g", "g", "-o", "@1h"], "reset-offsets to change committed offsets"),
         (["-g", ""], "1 to 255 bytes"),
         (["-g", "x" * 256], "1 to 255 bytes"),
     ],
@@ -200,7 +200,7 @@ def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str
     refused = flyq("admin", "groups", "delete", group, "-y")
     assert (refused.code, f"group {group} has 2 members" in refused.err) == (1, True)
     refused = flyq("admin", "groups", "reset-offsets", group, "--to-earliest", "-y")
-    assert (refused.code, "it has 2 members" in refused.err) == (1, True)
+    assert (refused.code, "the group has 2 members" in refused.err) == (1, True)
 
     member = next(m for m in found["members"] if m["instance"] == "i1")["member"]
     looked = flyq("admin", "groups", "remove-members", group, member, "--dry-run")
@@ -283,20 +283,20 @@ def test_a_reset_is_asked_for(flyq: Flyq, filled: str, group: str) -> None:
     done = flyq("admin", "groups", "reset-offsets", group, filled, "--to-earliest")
     assert done.code == 2
     assert f"{group} {filled}-0: nothing -> 0" in done.err
-    assert "Say --yes" in done.err
+    assert "Pass --yes" in done.err
     assert flyq("admin", "groups", "list", group).code == 4
 
 
 @pytest.mark.parametrize(
     ("arguments", "code", "told"),
     [
-        (["g", "t"], 2, "say where to"),
-        (["g", "t", "--to-earliest", "--to-latest"], 2, "say where to"),
+        (["g", "t"], 2, "specify exactly one of"),
+        (["g", "t", "--to-earliest", "--to-latest"], 2, "specify exactly one of"),
         (["g", "t", "--by-duration", "soon"], 2, "--by-duration"),
         (["g", "t", "--to-datetime", "yesterday"], 2, "is not a time"),
         (["g", "t", "--from-file", "/nonexistent"], 2, "cannot be read"),
         (["g", "no-such-topic", "--to-latest"], 4, "no-such-topic"),
-        (["-r", "no-such-group.*", "--to-latest"], 4, "no group fits"),
+        (["-r", "no-such-group.*", "--to-latest"], 4, "no group matches"),
     ],
 )
 def test_wrong_usage_of_resets(flyq: Flyq, arguments: list[str], code: int, told: str) -> None:
@@ -337,4 +337,4 @@ def test_a_file_that_does_not_fit(flyq: Flyq, filled: str, group: str) -> None:
     ]  # fmt: skip
     assert [row["error"] and row["error"]["name"] for row in rows] == [None, "UnknownPartition", "UnknownTopic"]
     nameless = flyq("admin", "groups", "import-offsets", "-", "-y", stdin=b"topic,partition,offset\nt,0,1\n")
-    assert (nameless.code, "does not say" in nameless.err) == (2, True)
+    assert (nameless.code, "does not name a group" in nameless.err) == (2, True)

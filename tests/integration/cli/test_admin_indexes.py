@@ -144,7 +144,7 @@ def test_secondary_indexes_are_shown(flyq: Flyq, looked_up: str) -> None:
         [line] = [line for line in shown.splitlines() if line.split()[1:4] == ["0", "1", "json:user.id"]]
         assert line.split()[4] == "3900" and line.split()[-1] == "ok", shown
     wrong = flyq("admin", "indexes", "list", looked_up, "-i", "json:name")
-    assert wrong.code != 0 and "there are json:user.id, key, offset,time" in wrong.err
+    assert wrong.code != 0 and "available indexes: json:user.id, key, offset,time" in wrong.err
 
 
 def test_secondary_indexes_are_checked_and_built_anew(flyq: Flyq, looked_up: str) -> None:

@@ -50,10 +50,10 @@ def test_a_users_life(flyq: Flyq, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize(
     ("more", "why"),
     [
-        ([], "no password: give --password-file FILE"),
+        ([], "no password: pass --password-file FILE"),
         (["--password-file", "/nowhere/at/all"], "cannot be read"),
-        (["--password-file", "-"], "standard input holds no password"),
-        (["--password-file", "-", "--no-password"], "contradict"),
+        (["--password-file", "-"], "standard input contains no password"),
+        (["--password-file", "-", "--no-password"], "mutually exclusive"),
         (["swordfish"], "unexpected extra argument"),
     ],
 )
@@ -83,8 +83,8 @@ def test_a_tokens_life(flyq: Flyq, user: str) -> None:
 @pytest.mark.parametrize(
     ("option", "why"),
     [
-        (("--expires", "90"), "after 90 ms is good for nothing; write for example 30d"),
-        (("--expires", "0s"), "after 0 ms is good for nothing"),
+        (("--expires", "90"), "of 90 ms is too short; use a duration such as 30d"),
+        (("--expires", "0s"), "of 0 ms is too short"),
         (("--note", "für die Seiten"), "printable ASCII"),
         (("--note", "pages\n"), "printable ASCII"),
     ],
@@ -113,7 +113,7 @@ def test_rules(flyq: Flyq, user: str, topic: str) -> None:
     )
     assert flyq("admin", "acls", "create", "somebody", "-o", "read", "--cluster").code == 1
     wrong = flyq("admin", "acls", "check", principal, "-o", "read", "--topic", "a*")
-    assert (wrong.code, "not about a pattern" in wrong.err) == (2, True)
+    assert (wrong.code, "not a pattern" in wrong.err) == (2, True)
 
 
 def test_dry_runs_say_what_would_be_and_change_nothing(flyq: Flyq, user: str) -> None:

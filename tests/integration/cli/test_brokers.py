@@ -63,7 +63,7 @@ def test_data_is_kept_in_a_folder_and_reset_on_demand(spawn: Spawn, flyq: Flyq, 
 
     unasked = one("dev", "--port", "0", "--data-dir", folder, "--reset")
     assert unasked.returncode == 2
-    assert b"Say --yes" in unasked.stderr
+    assert b"Pass --yes" in unasked.stderr
     assert b"orders-0" in flyq("log", "stat", folder).out
     process = spawn("dev", "--port", "0", "--data-dir", folder, "--reset", "-y")
     listed = json.loads(flyq("admin", "topics", "list", "-b", address_of(process), "--format", "json").out)

@@ -31,7 +31,7 @@ def test_init(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert [broker["config"] for broker in made["brokers"]] == [str(folder / str(n) / "flyq.toml") for n in (1, 2, 3)]
     assert run(["serve", "-c", str(folder / "1" / "flyq.toml"), "--check-config"]) == 0
     assert run(["admin", "cluster", "init", "--brokers", BROKERS, "--dir", str(folder)]) == 2
-    assert "already; nothing was changed" in capsys.readouterr().err
+    assert "already contains" in (err := capsys.readouterr().err) and "nothing was changed" in err
 
 
 def test_a_table_and_what_to_do_with_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

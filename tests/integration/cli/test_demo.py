@@ -77,14 +77,14 @@ def test_brokers_that_do_not_start_are_told(
     monkeypatch.setattr("sys.executable", str(broken))
     assert __main__.main() == 1
     err = capfd.readouterr().err
-    assert re.search(r"demo: error: broker \d ended by itself with exit code 7", err)
+    assert re.search(r"demo: error: broker \d exited unexpectedly with code 7", err)
     assert "-- broker 1\nout of order\n-- broker 2" in err
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
 async def test_a_broker_that_ends_by_itself_ends_the_work(tmp_path: Path) -> None:
     cluster = LocalCluster(str(tmp_path), 1)
-    with pytest.raises(FlyqError, match="broker 1 ended by itself with exit code -9"):
+    with pytest.raises(FlyqError, match="broker 1 exited unexpectedly with code -9"):
         async with cluster:
             [broker] = [pid for pid in children_of(os.getpid()) if f"{tmp_path}/1/flyq.toml" in command_line(pid)]
             os.kill(broker, signal.SIGKILL)

@@ -56,7 +56,7 @@ def test_it_is_not_changed(flyq: Flyq, grouped: str, command: str) -> None:
     assert OWN not in fitting.out.decode() + fitting.err
     alone = flyq("admin", *command.split(), "-r", OWN, "--dry-run")
     assert (alone.code, alone.out) == (4, b"")
-    assert "no topic that can be changed fits the expression" in alone.err
+    assert "no modifiable topic matches the expression" in alone.err
 
 
 def test_its_records_are_not_deleted(flyq: Flyq, grouped: str) -> None:

@@ -101,7 +101,7 @@ def test_offsets(flyq: Flyq, topic: str) -> None:
     beyond = flyq("consume", topic, "-p", 0, "-o", "500", "-n", 1)
     assert beyond.code == 1
     assert "offset 500 is not in the log" in beyond.err
-    assert "begins at 0 and ends before 10; -p chooses partitions, and -o start" in beyond.err
+    assert "begins at 0 and ends before 10; select partitions with -p, or use -o start" in beyond.err
     assert flyq("consume", topic, "-p", 0, "-o", "500", "-e") == beyond
     assert flyq("consume", topic, "-p", 0, "-o", "10", "-e") == (0, b"", "")  # the next record's
     assert flyq("admin", "partitions", "delete-records", topic, "-p", 0, "-o", 4, "-y").code == 0
@@ -115,10 +115,12 @@ def test_what_vanishes_under_a_reader_is_told_in_the_words_of_the_command(
     flyq("produce", topic, "x", "-p", 0)
     process = spawn("consume", topic, "-o", "start", "-b", address)
     assert read_line(process.stdout) == b"x\n"
+    process.send_signal(signal.SIGSTOP)  # or it could look the topic up between the deletion and the creation
     assert flyq("admin", "topics", "delete", topic, "-y").code == 0
     assert flyq("admin", "topics", "create", topic, "-p", 3).code == 0
+    process.send_signal(signal.SIGCONT)
     _, err = process.communicate(timeout=60)
-    assert err.decode().endswith(f"{topic} was deleted and made again; start the command again\n")
+    assert err.decode().endswith(f"{topic} was deleted and made again; run the command again\n")
 
 
 def test_several_topics_and_expressions(flyq: Flyq, topic: str) -> None:
@@ -146,7 +148,7 @@ def test_an_input_file(flyq: Flyq, topic: str, tmp_path: Path) -> None:
         (["produce", "no-such-topic"], b"x\n", 4, "; --create-topic creates it"),
         (["produce", "no-such-topic", "-p", "0"], b"x\n", 4, "; --create-topic creates it"),
         (["produce", "{topic}", "-H", "bad"], b"x\n", 2, "-H takes NAME=VALUE, not 'bad'"),
-        (["produce", "{topic}", "-H", "=bad"], b"x\n", 2, "a header is name=value, not '=bad'"),
+        (["produce", "{topic}", "-H", "=bad"], b"x\n", 2, "a header must be name=value, not '=bad'"),
         (["consume", "no-such-topic", "-e"], b"", 4, "no-such-topic"),
         (["produce", "{topic}", "-p", "99"], b"x\n", 4, "has the partitions 0 to 2, not 99"),
         (["consume", "{topic}", "-p", "99", "-e"], b"", 4, "has the partitions 0 to 2, not 99"),
@@ -167,7 +169,7 @@ def test_all_before_a_malformed_line_is_written_and_accounted_for(flyq: Flyq, to
     lines = b"".join(b'{"value": "%d"}\n' % number for number in range(good))
     done = flyq("produce", topic, "-f", "json", "--format", "json", stdin=lines + b"bad\n" + lines)
     assert done.code == 3
-    assert f"flyq: error: line {good + 1} is not a record in JSON" in done.err
+    assert f"flyq: error: line {good + 1} is not a valid JSON record" in done.err
     summary = json.loads(done.out)
     assert (summary["produced"], summary["failed"]) == (good, 0)
     assert sum(row["records"] for row in summary["partitions"]) == good
@@ -178,7 +180,7 @@ def test_all_before_a_malformed_line_is_written_and_accounted_for(flyq: Flyq, to
 def test_a_malformed_first_line_is_a_usage_error_with_a_summary(flyq: Flyq, topic: str) -> None:
     done = flyq("produce", topic, "-f", "json", "--format", "json", stdin=b'bad\n{"value": "1"}\n')
     assert (done.code, json.loads(done.out)["produced"]) == (2, 0)
-    assert "line 1 is not a record" in done.err
+    assert "line 1 is not a valid JSON record" in done.err
     assert flyq("consume", topic, "-o", "start", "-e").out == b""
 
 

@@ -28,7 +28,7 @@ def test_once(flyq: Flyq, topic: str) -> None:
     done = flyq("top", topic, "--interval", "200ms")  # standard output is no terminal
     assert done.code == 0, done.err
     text = done.out.decode()
-    assert "broker 1 leads the metadata" in text
+    assert "broker 1 is the controller" in text
     assert "\x1b" not in text
     rows = [line.split() for line in text.splitlines()]
     assert next(row[:5] for row in rows if row[:1] == [topic]) == [topic, "0", "0.00", "3", "1:3"]
@@ -94,4 +94,4 @@ def test_live_on_a_terminal(topic: str, address: str) -> None:
     assert out.count(b"\x1b[?1049h") == out.count(b"\x1b[?1049l") == 1  # the screen that was there is back
     assert out.rindex(b"\x1b[?25h") > out.rindex(b"\x1b[?25l")  # and the cursor
     frames = re.sub(rb"\x1b\[[0-9;?]*[A-Za-z]", b"", out).decode()
-    assert "broker 1 leads the metadata" in frames
+    assert "broker 1 is the controller" in frames

@@ -186,7 +186,7 @@ async def test_doctor_of_a_cluster(cluster: ProcessCluster, tmp_path: Path) -> N
     bundle = tmp_path / "doctor.zip"
     found = await doctor("--bundle", bundle, code=OK)
     assert {f"broker {n}" for n in (1, 2, 3)} <= set(found)
-    assert "all 3 voters answer" in found["raft"]["seen"]
+    assert "all 3 voters respond" in found["raft"]["seen"]
     with zipfile.ZipFile(bundle) as archive:
         assert {f"metrics/broker-{n}.txt" for n in (1, 2, 3)} <= set(archive.namelist())
         told = json.loads(archive.read("brokers.json"))
@@ -216,7 +216,7 @@ async def test_doctor_of_a_cluster(cluster: ProcessCluster, tmp_path: Path) -> N
     await cluster.until(missed, "doctor misses the dead broker")
     found = await doctor(code=UNHEALTHY)
     assert found[f"bootstrap {gone.address}"]["severity"] == "warning"
-    assert "none more may go" in found["raft"]["seen"]
+    assert "one more failure loses the quorum" in found["raft"]["seen"]
     other = next(node for node in cluster.nodes.values() if node.running)
     await other.kill()
     began = time.monotonic()

@@ -42,7 +42,7 @@ async def test_a_minority_alone_says_why_and_serves_nothing(cluster: ProcessClus
             listed = await asyncio.create_subprocess_exec(*command, env=environment(), stdout=PIPE, stderr=PIPE)
             _, err = await listed.communicate()
             assert listed.returncode == 0, err
-            return b"no broker leads the metadata now" in err
+            return b"no controller is elected; showing the last known leaders" in err
 
         await cluster.until(is_told, "who lists partitions is told that their leaders are old")
         async with flyq.connect(alone.address, request_timeout_ms=2_000) as client:

@@ -91,7 +91,7 @@ def test_a_cluster_from_nothing_to_its_end(script: Script) -> None:
     script.flyq("produce", "orders", "one", "two", "three")
     pids = [script.pid(node) for node in (1, 2, 3)]
     again = script("up")
-    assert f"bootstrap: {bootstrap}" in again and "runs already" in again
+    assert f"bootstrap: {bootstrap}" in again and "is already running" in again
     assert [script.pid(node) for node in (1, 2, 3)] == pids
 
     script("kill", "2")
@@ -104,7 +104,7 @@ def test_a_cluster_from_nothing_to_its_end(script: Script) -> None:
 
     script("down")
     assert script("status", code=10).count("stopped") == 3
-    assert "is not" not in script("down")
+    assert "is not" not in script("down").replace("is not running", "")
     assert "bootstrap" not in script("logs") and "== node 3" in script("logs")
     for node in (1, 2, 3):
         assert (script.folder / str(node) / "data" / "clean-shutdown").exists()
@@ -118,7 +118,7 @@ def test_half_a_cluster_is_made_again_and_two_at_once_make_one(script: Script) -
     running = [script.start("up", "--nodes", "1") for _ in range(2)]
     outs = [one.communicate(timeout=120)[0] for one in running]
     assert [one.returncode for one in running] == [0, 0], outs
-    assert "did not end" in outs[0] + outs[1]
+    assert "was interrupted" in outs[0] + outs[1]
     assert len(set(re.findall(r"bootstrap: (\S+)", outs[0] + outs[1]))) == 1
     (script.folder / "client.toml").unlink()
     script("up")
@@ -145,8 +145,8 @@ def test_a_pid_file_that_names_somebody_else_harms_nobody(running: Script) -> No
             for wrong in (f"{bystander.pid} {start}", f"{real.split()[0]} 5", "not a number", ""):
                 file.write_text(wrong)
                 assert "stopped" in running("status", code=10)
-                assert "does not run" in running("kill", "1", code=4)
-                assert "does not run" in running("stop", "1")
+                assert "is not running" in running("kill", "1", code=4)
+                assert "is not running" in running("stop", "1")
             assert bystander.poll() is None
         finally:
             bystander.kill()
@@ -158,17 +158,17 @@ def test_a_broker_that_ended_by_itself_is_told_with_its_last_words(script: Scrip
     os.kill(script.pid(1), signal.SIGKILL)
     (script.folder / "1" / "node.pem").write_text("no certificate")
     out = script("up", code=1)
-    assert "node 1 ended" in out and "node.pem" in out
+    assert "node 1 exited" in out and "node.pem" in out
 
 
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
         ((), 2, "up"),
-        (("fly",), 2, "no command 'fly'"),
+        (("fly",), 2, "unknown command 'fly'"),
         (("up", "--nodes", "2"), 2, "1, 3 or 5"),
-        (("up", "--color"), 2, "no option"),
-        (("up", "5"), 2, "what is '5'?"),
+        (("up", "--color"), 2, "unknown option"),
+        (("up", "5"), 2, "unexpected argument '5'"),
         (("status",), 4, "there is no cluster"),
         (("kill", "1"), 4, "there is no cluster"),
     ],
@@ -185,8 +185,8 @@ def test_a_folder_of_somebody_else_is_not_touched(script: Script) -> None:
 
 
 def test_a_node_that_there_is_not(running: Script) -> None:
-    assert "there is no node 2; there are: 1" in running("stop", "2", code=4)
-    assert "which node? one of: 1" in running("stop", code=2)
+    assert "there is no node 2; nodes: 1" in running("stop", "2", code=4)
+    assert "specify a node: 1" in running("stop", code=2)
     assert "has 1 nodes, not 3" in running("up", "--nodes", "3", code=2)
 
 

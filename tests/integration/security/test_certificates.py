@@ -91,7 +91,7 @@ async def test_files_that_do_not_fit_change_nothing(secure: Any, caplog: pytest.
     (secure.folder / "1" / "node.pem").write_bytes(new.certificate)  # its key has not come yet
     for _ in range(2):
         assert not secure.broker._tls.look()
-    assert caplog.text.count("the certificate for clients stays as it was") == 1
+    assert caplog.text.count("keeping the current listener certificate") == 1
     (await secure.open(secure.admin_login)).abort()
     put(secure, new)
 

@@ -78,10 +78,10 @@ def test_there_is_a_broker_wide_default_for_every_topic_configuration() -> None:
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("[listen]\nprot = 1\n", "there is no setting 'listen.prot'; did you mean 'port'?"),
-        ("[lisen]\nport = 1\n", "there is no setting 'lisen.port'; sections are broker, listen"),
+        ("[listen]\nprot = 1\n", "unknown setting 'listen.prot'; did you mean 'port'?"),
+        ("[lisen]\nport = 1\n", "unknown setting 'lisen.port'; sections are broker, listen"),
         ("[log]\nsegment_byte = 1\n", "did you mean 'segment_bytes'?"),
-        ("port = 1\n", "'port' stands outside a section"),
+        ("port = 1\n", "'port' is outside a section"),
         ('[listen]\nport = "x"\n', "listen.port: must be a whole number from 0 to 65535, not 'x'"),
         ("[listen]\nport = 70000\n", "listen.port: must be from 0 to 65535, not 70000"),
         ("[listen]\nport = true\n", "not True"),
@@ -149,7 +149,7 @@ def test_every_setting_is_used_by_somebody() -> None:
     root = Path(config_module.__file__).parents[1]
     users = (
         root / "app" / "broker.py",
-        root / "app" / "client_port.py",
+        root / "app" / "tls.py",
         root / "app" / "peers.py",
         root / "app" / "config_cluster.py",
         root / "cli" / "runtime.py",

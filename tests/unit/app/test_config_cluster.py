@@ -53,7 +53,7 @@ def test_what_is_no_member_is_refused(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        (cluster(THREE[:2]), "a cluster has 1, 3 or 5 brokers, cluster.brokers names 2"),
+        (cluster(THREE[:2]), "a cluster must have 1, 3 or 5 brokers, but cluster.brokers names 2"),
         (cluster([*THREE[1:], "4@h:1:2"]), "but not this broker: broker.id is 1"),
         (cluster([*THREE[:2], THREE[0]]), "names broker 1 twice"),
         (cluster([*THREE[:2], "3@127.0.0.1:7172:9"]), "both the peer port of broker 1 and the peer port of broker 3"),
@@ -62,11 +62,11 @@ def test_what_is_no_member_is_refused(text: str) -> None:
         (cluster(THREE).replace("'blue'", "'a/b'"), "broker.cluster_id 'a/b' cannot be used"),
         (cluster(THREE, tls=True, key="k"), "peer.authority, peer.certificate must be set"),
         (cluster(THREE, host="10.0.0.1"), "peer.tls is false and peer.host is 10.0.0.1"),
-        (cluster(THREE, port=7173), "they must be two ports"),
-        (cluster(THREE, raft_port=0), "they must be two ports"),
+        (cluster(THREE, port=7173), "they must be different and nonzero"),
+        (cluster(THREE, raft_port=0), "they must be different and nonzero"),
         ("[cluster]\nbrokers = 3\n", "cluster.brokers: must be a list of brokers"),
         ("[cluster]\nbrokers = [3]\n", "cluster.brokers: must be a list of brokers"),
-        ("[cluster]\nbrokers = ['1@h']\n", "write id@host:peer_port:raft_port"),
+        ("[cluster]\nbrokers = ['1@h']\n", "use id@host:peer_port:raft_port"),
     ],
 )
 def test_a_cluster_that_cannot_be_is_refused(tmp_path: Path, text: str, told: str) -> None:

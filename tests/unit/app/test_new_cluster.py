@@ -46,7 +46,7 @@ def test_what_is_no_broker_is_refused(text: str) -> None:
     ("brokers", "cluster_id", "told"),
     [
         ([], "", "no brokers are given"),
-        (["1@127.0.0.1", "2@127.0.0.2"], "", "a cluster has 1, 3 or 5 brokers"),
+        (["1@127.0.0.1", "2@127.0.0.2"], "", "a cluster must have 1, 3 or 5 brokers"),
         ([*LOCAL[:2], LOCAL[0]], "", "given twice"),
         (["1@127.0.0.1", "2@127.0.0.1", "3@127.0.0.1"], "", "is both the peer port of broker 1"),
         ([*LOCAL[:2], "3@127.0.0.1:7171:1:2"], "", "127.0.0.1:7171 is given twice"),
@@ -61,7 +61,7 @@ def test_what_is_no_cluster_is_refused(brokers: list[str], cluster_id: str, told
 
 
 def test_who_wants_no_security_where_others_can_reach_it_has_to_say_so() -> None:
-    with pytest.raises(UsageError, match="say --insecure"):
+    with pytest.raises(UsageError, match="pass --insecure"):
         make_plan(["1@example.org"], security=False)
     assert not make_plan(["1@example.org"], security=False, insecure=True).security
 
@@ -126,7 +126,7 @@ async def test_health_pages_say_where_anybody_can_be_a_broker(
 def test_nothing_is_ever_overwritten(tmp_path: Path) -> None:
     folder = made(tmp_path, make_plan(LOCAL, "blue"))
     before = {p: p.read_bytes() for p in folder.rglob("*") if p.is_file()}
-    with pytest.raises(UsageError, match=r"authority\.pem, authority\.key, client\.toml, 1, 2, 3 already"):
+    with pytest.raises(UsageError, match=r"authority\.pem, authority\.key, client\.toml, 1, 2, 3; nothing was changed"):
         made(tmp_path, make_plan(LOCAL, "green"))
     assert {p: p.read_bytes() for p in folder.rglob("*") if p.is_file()} == before
     with pytest.raises(UsageError):
@@ -149,7 +149,7 @@ class FailingFileSystem(OsFileSystem):
 @pytest.mark.parametrize("after", [1, 4, 10, 14, 16, 18, 20, 22])
 def test_what_an_attempt_leaves_is_no_cluster_and_no_obstacle_unless_it_shows(tmp_path: Path, after: int) -> None:
     folder = tmp_path / "cluster"
-    with pytest.raises(StorageFailed, match="the cluster was not made"):
+    with pytest.raises(StorageFailed, match="the cluster was not created"):
         write_cluster(FailingFileSystem(after), str(folder), make_plan(LOCAL), NOW)
     assert not (folder / "client.toml").exists()
     shown = [p.name for p in folder.iterdir() if p.name != ".new-cluster"]

@@ -65,4 +65,4 @@ def test_verify(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_folder_without_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for verb in ("list", "verify"):
         assert run(["admin", "audit", verb, str(tmp_path)]) == 2
-        assert "has no audit log" in capsys.readouterr().err
+        assert "has no readable audit log" in capsys.readouterr().err

@@ -34,10 +34,10 @@ def test_a_data_folder_is_emptied(tmp_path: Path) -> None:
 
 def test_other_folders_are_left_alone(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("ten years")
-    with pytest.raises(UsageError, match="is no FlyQ data folder"):
+    with pytest.raises(UsageError, match="is not a FlyQ data directory"):
         empty_data_folder(OsFileSystem(), str(tmp_path))
     assert (tmp_path / "thesis.txt").read_text() == "ten years"
-    with pytest.raises(UsageError, match="is not a folder"):
+    with pytest.raises(UsageError, match="is not a directory"):
         empty_data_folder(OsFileSystem(), str(tmp_path / "thesis.txt"))
 
 
@@ -49,7 +49,7 @@ def test_foreign_entries_in_a_data_folder_are_named_and_nothing_is_removed(tmp_p
     (tmp_path / "photos-2024").mkdir()
     (tmp_path / "photos-2024" / "sea.jpg").write_text("x")
     (tmp_path / "manifest").mkdir()
-    with pytest.raises(UsageError, match=r"did not write: manifest, photos-2024, thesis\.txt; it was left alone"):
+    with pytest.raises(UsageError, match=r"did not write: manifest, photos-2024, thesis\.txt; nothing was deleted"):
         empty_data_folder(OsFileSystem(), str(tmp_path))
     assert (tmp_path / "orders-0" / "partition.meta").exists()
     assert (tmp_path / "thesis.txt").read_text() == "ten years"

@@ -103,7 +103,7 @@ def test_the_short_help_of_the_table_is_that_of_the_command() -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "told"),
     [
-        (["prodcue"], 2, "there is no command 'prodcue'; did you mean 'produce'?"),
+        (["prodcue"], 2, "unknown command 'prodcue'; did you mean 'produce'?"),
         (["produce"], 2, "Missing argument 'TOPIC'"),
         (["produce", "t", "--nope"], 2, "No such option: --nope|No such option '--nope'"),
         (["produce", "t", "-z", "zip"], 2, "is not one of"),
@@ -166,7 +166,7 @@ def failing(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
         (
             KeyError("x"),
             1,
-            "flyq: error: this is a defect of FlyQ, please report it: KeyError: 'x'; FLYQ_DEBUG=1 shows where\n",
+            "flyq: error: internal error, please report it: KeyError: 'x'; set FLYQ_DEBUG=1 for a traceback\n",
         ),
         (KeyboardInterrupt(), 130, "\n"),
         (click.Abort(), 130, ""),

@@ -58,8 +58,8 @@ def test_a_kafka_export_has_no_header() -> None:
         (b"topic,partition,offset\nt,0,1.23457E+11", "digits only"),
         (b"topic,partition,offset,offset\nt,0,5,6", "repeated"),
         (b"group,topic,partition,offset\nTotal,,3,5", "topic is empty"),
-        (b"t,0\nt,1,5", "first line"),
-        (b"g,t,0,5\ngroup,topic,partition,offset\ng,t,1,5", "first line"),
+        (b"t,0\nt,1,5", "expected a CSV header"),
+        (b"g,t,0,5\ngroup,topic,partition,offset\ng,t,1,5", "expected a CSV header"),
     ],
 )
 def test_ambiguous_offset_files_are_refused(data: bytes, cause: str) -> None:

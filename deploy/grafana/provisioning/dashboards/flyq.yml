@@ -1,4 +1,4 @@
-# For /etc/grafana/provisioning/dashboards/; the JSON files of deploy/grafana/dashboards go to the folder named here.
+# For /etc/grafana/provisioning/dashboards/. Copy deploy/grafana/dashboards/*.json to the path below.
 apiVersion: 1
 providers:
   - name: FlyQ

@@ -1,4 +1,4 @@
-"""`flyq admin groups`: list, describe, delete, remove members."""
+"""`flyq admin groups`: manage groups, members and committed offsets."""
 
 from __future__ import annotations
 
@@ -54,9 +54,9 @@ _LARGEST = 2**62
 
 @click.group(epilog=EXIT_CODES)
 def groups() -> None:
-    """Consumer groups: members, offsets, lag.
+    """Manage consumer groups and their offsets.
 
-    Ids are bytes of any kind. What is no printable text, and a backslash, is shown and typed as \\xNN.
+    Group IDs are arbitrary bytes. Unprintable bytes and backslashes are shown and typed as \\xNN.
     """
 
 
@@ -69,7 +69,10 @@ def groups() -> None:
 @format_option
 @target_options
 def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
-    """Print groups. Without members a group is `empty` and has only committed offsets."""
+    """List consumer groups.
+
+    A group with committed offsets but no members is `empty`.
+    """
 
     async def work() -> list[GroupListing]:
         async with target.connect() as client:
@@ -114,8 +117,10 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
 @format_option
 @target_options
 def describe(target: Target, names: tuple[str, ...], members: bool, offsets: bool, regex: bool, form: str) -> int:
-    """Print members, what is assigned to them, committed offsets and how far they are behind. LAG TIME is how long the
-    next record to read has been there."""
+    """Show members, assignments, offsets and lag.
+
+    LAG TIME is the age of the next record to consume.
+    """
     documents, results = run_async(_describe(target, names, lag=offsets or not members, regex=regex))
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
@@ -158,7 +163,7 @@ async def describe_selected(client: Client, names: Sequence[str], *, regex: bool
         listed = {listing.group: listing.partitions for listing in await client.admin.list_groups()}
         expected = {group: listed[group] for group in select_groups(names, listed, regex=True)}
         if not expected:
-            raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
+            raise UnknownGroup("no group matches the expression; see flyq admin groups list")
     else:
         expected = select_groups(names, (), regex=False)
     return list((await GroupCalls.of(client.admin).describe(expected)).values())
@@ -216,7 +221,7 @@ OFFSET_COLUMNS = (
 @groups.command(epilog=EXIT_CODES)
 @groups_argument
 @regex_option
-@click.option("--if-exists", is_flag=True, help="A group that is not there is no error.")
+@click.option("--if-exists", is_flag=True, help="Ignore groups that do not exist.")
 @dry_run_option
 @yes_option
 @format_option
@@ -224,7 +229,10 @@ OFFSET_COLUMNS = (
 def delete(
     target: Target, names: tuple[str, ...], regex: bool, if_exists: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
-    """Delete groups with all their committed offsets. Only those without members; see remove-members."""
+    """Delete groups and their committed offsets.
+
+    The groups must have no members; see remove-members.
+    """
 
     async def work() -> Results:
         results = Results()
@@ -232,7 +240,7 @@ def delete(
             known = [listing.group for listing in await client.admin.list_groups()] if regex else []
             wanted = select_groups(names, known, regex=regex)
             if regex and not wanted and not if_exists:
-                raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
+                raise UnknownGroup("no group matches the expression; see flyq admin groups list")
             if wanted and not dry_run:
                 confirm(f"Delete {_named(wanted)} with all committed offsets?", yes=yes)
             done = await client.admin.delete_groups(
@@ -276,11 +284,14 @@ def remove_members(
     yes: bool,
     form: str,
 ) -> int:
-    """Take MEMBERs, named by their ids, out of GROUP. They hear of it with their next heartbeat and give up their
-    partitions; a consumer that still runs joins again under a new id."""
+    """Remove members from a group.
+
+    MEMBER is a member ID. Removed members release their partitions at the next heartbeat. A consumer that is
+    still running rejoins with a new ID.
+    """
     group, wanted = group_bytes(name), [member_bytes(member) for member in dict.fromkeys(members)]
     if everyone == bool(wanted):
-        raise UsageError("name the members, or say --all")
+        raise UsageError("specify member IDs or --all")
 
     async def work() -> Results:
         results = Results()
@@ -305,13 +316,20 @@ def remove_members(
 @click.argument("name", metavar="GROUP")
 @click.argument("topics", nargs=-1, metavar="[TOPIC]...")
 @numbers_option
-@click.option("--to-earliest", is_flag=True, help="The first record that is there.")
-@click.option("--to-latest", is_flag=True, help="Behind the last record.")
-@click.option("--to-offset", type=click.IntRange(0, _LARGEST), metavar="N", help="This offset in every partition.")
-@click.option("--shift-by", type=click.IntRange(-_LARGEST, _LARGEST), metavar="N", help="N records on, or back (-N).")
-@click.option("--by-duration", metavar="DURATION", help="The first record that is not older: 90m, 1h, 7d.")
-@click.option("--to-datetime", metavar="TIME", help="The first record that is not older than TIME.")
-@click.option("--from-file", metavar="FILE", help="What FILE says of GROUP (see export-offsets); - is standard input.")
+@click.option("--to-earliest", is_flag=True, help="Reset to the log start offset.")
+@click.option("--to-latest", is_flag=True, help="Reset to the end of the log.")
+@click.option(
+    "--to-offset", type=click.IntRange(0, _LARGEST), metavar="N", help="Reset every partition to this offset."
+)
+@click.option(
+    "--shift-by",
+    type=click.IntRange(-_LARGEST, _LARGEST),
+    metavar="N",
+    help="Shift by N offsets; negative values rewind.",
+)
+@click.option("--by-duration", metavar="DURATION", help="Reset to this long ago: 90m, 1h, 7d.")
+@click.option("--to-datetime", metavar="TIME", help="Reset to the first record at or after TIME.")
+@click.option("--from-file", metavar="FILE", help="Read offsets from FILE (see export-offsets); - is standard input.")
 @regex_option
 @dry_run_option
 @yes_option
@@ -334,12 +352,13 @@ def reset_offsets(
     yes: bool,
     form: str,
 ) -> int:
-    """Let GROUP go on elsewhere in the partitions of TOPICs; none named = wherever it has committed. Only without
-    members; a group that is not there is made when TOPICs are named. What the log does not have becomes its start or
-    end.
+    """Reset consumer group offsets.
 
-    Look first with --dry-run: the brokers check everything, and nothing is changed. With -r, GROUP and TOPICs are
-    expressions.
+    Without TOPIC, resets every partition for which GROUP has a committed offset. The group must have no members.
+    A missing group is created if TOPICs are given. Out-of-range offsets are clamped to the start or end of the
+    log.
+
+    Use --dry-run to validate and preview the reset. With -r, GROUP and TOPIC are regular expressions.
     """
     from flyq.cli.admin.groups.offset_moves import finish
 
@@ -357,8 +376,8 @@ def reset_offsets(
     chosen = [goal for goal in goals if goal is not None]
     if len(chosen) != 1:
         raise UsageError(
-            "say where to: one of --to-earliest, --to-latest, --to-offset, --shift-by, --by-duration, --to-datetime, "
-            "--from-file"
+            "specify exactly one of --to-earliest, --to-latest, --to-offset, --shift-by, --by-duration, "
+            "--to-datetime, --from-file"
         )
     if chosen[0].kind is To.TIME:
         note(f"the target time is {describe_time(chosen[0].value)}")
@@ -394,7 +413,7 @@ async def _work(
         known = [listing.group for listing in await client.admin.list_groups()] if regex else []
         groups = select_groups([name], known, regex=regex)
         if not groups:
-            raise UnknownGroup("no group fits the expression; flyq admin groups list shows what there is")
+            raise UnknownGroup("no group matches the expression; see flyq admin groups list")
         there = await topics_of(client)
         chosen = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
         if offsets is not None:
@@ -418,18 +437,22 @@ def _of_file(
         and (numbers is None or at.partition in numbers)
     ]
     if not found:
-        raise UsageError("the file has no offsets of this group for these partitions")
+        raise UsageError("the file has no offsets for this group and these partitions")
     return found
 
 
 @groups.command("export-offsets", epilog=EXIT_CODES)
 @groups_argument
 @regex_option
-@click.option("--format", "form", type=click.Choice(("csv", JSON)), default="csv", show_default=True)
+@click.option(
+    "--format", "form", type=click.Choice(("csv", JSON)), default="csv", show_default=True, help="Output format."
+)
 @target_options
 def export_offsets(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
-    """Write the committed offsets of GROUPs to standard output. import-offsets and reset-offsets --from-file read
-    them, here or in another cluster."""
+    """Export committed offsets as CSV or JSON.
+
+    Writes to standard output. Load the result into any cluster with import-offsets or reset-offsets --from-file.
+    """
     offsets, results = run_async(_export(target, names, regex=regex))
     if form == JSON:
         emit_json(json_document(offsets))
@@ -466,20 +489,23 @@ async def _export(target: Target, names: tuple[str, ...], *, regex: bool) -> tup
 def import_offsets(
     target: Target, file: str, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
-    """Commit the offsets of FILE (- is standard input): of all its groups, or only of GROUPs. Groups that are not there
-    are made; none may have members. What the log does not have becomes its start or end."""
+    """Import committed offsets from a file.
+
+    Imports all groups in FILE (- for standard input), or only GROUPs. Missing groups are created; existing groups
+    must have no members. Out-of-range offsets are clamped to the start or end of the log.
+    """
     from flyq.cli.admin.groups.offset_moves import finish
 
     wanted: dict[bytes, list[FileOffset]] = {}
     for at in parse_offsets(read_file(file)):
         if at.group is None:
-            raise UsageError("the file does not say of which group its offsets are; see reset-offsets --from-file")
+            raise UsageError("the file does not name a group; use reset-offsets --from-file")
         wanted.setdefault(at.group, []).append(at)
     if names:
         asked = select_groups(names, wanted, regex=regex)
         missing = [group for group in asked if group not in wanted]
         if missing or not asked:
-            raise UsageError(f"the file has no offsets of {id_text(missing[0]) if missing else 'such a group'}")
+            raise UsageError(f"the file has no offsets for {id_text(missing[0]) if missing else 'any matching group'}")
         wanted = {group: wanted[group] for group in asked}
     return finish(run_async(_import(target, wanted, dry_run=dry_run, yes=yes)), form)
 

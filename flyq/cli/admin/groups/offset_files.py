@@ -1,10 +1,10 @@
-"""Committed offsets in a file, to keep or to move them.
+"""File formats for exporting and importing committed offsets.
 
-    CSV    group,topic,partition,offset,metadata      with this first line; `group` and `metadata` may be left out
-           topic,partition,offset                     without a header, as Kafka exports one group
-    JSON   {"format": 1, "groups": [{"group", "offsets": [{"topic", "partition", "offset", "metadata"}]}]}
+CSV    group,topic,partition,offset,metadata      header row; `group` and `metadata` are optional
+       topic,partition,offset                     no header, as Kafka exports one group
+JSON   {"format": 1, "groups": [{"group", "offsets": [{"topic", "partition", "offset", "metadata"}]}]}
 
-One group of the JSON's list is a document, too. Ids and metadata are written as `group_names` says.
+A single element of `groups` is also a valid document. IDs and metadata are escaped as in `group_names`.
 """
 
 from __future__ import annotations
@@ -105,13 +105,13 @@ def _from_json(text: str) -> list[FileOffset]:
     try:
         document = msgspec.json.decode(text, type=_Document)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f"the file holds no offsets in JSON: {error}") from None
+        raise UsageError(f"invalid JSON offsets file: {error}") from None
     if document.format != FORMAT:
         raise UsageError(f"the file has format {document.format}; this FlyQ reads {FORMAT}")
     groups = document.groups
     if groups is None:
         if document.offsets is None:
-            raise UsageError("the file holds no offsets in JSON: it has neither groups nor offsets")
+            raise UsageError("invalid JSON offsets file: it has neither groups nor offsets")
         groups = [_Group(document.group, document.offsets)]
     return [_checked(group.group, entry) for group in groups for entry in group.offsets]
 
@@ -157,7 +157,7 @@ def read_file(path: str) -> bytes:
         while piece := source.read(MIB):
             size += len(piece)
             if size > MAX_FILE_BYTES:
-                raise UsageError(f"{path} has more than {MAX_FILE_BYTES // MIB} MiB, which no file of offsets has")
+                raise UsageError(f"{path} exceeds the {MAX_FILE_BYTES // MIB} MiB limit for offset files")
             pieces.append(piece)
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from None

@@ -1,4 +1,4 @@
-"""Setting committed offsets, look first: what is there, the plan, the question, the change, and what became of it."""
+"""Plan, preview, confirm and apply changes to committed offsets."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ async def plan_goal(
     for group in groups:
         error = _hindrance(infos[group], new=chosen is not None)
         if error is None and not parts[group]:
-            error = UnknownPartition("it has committed nothing there; name topics whose offsets are to be set")
+            error = UnknownPartition("the group has no matching committed offsets; specify the topics to reset")
         try:
             moves = plan(goal, {tp: bounds[tp] for tp in parts[group]}, now[group]) if error is None else []
         except FlyqError as refused:
@@ -133,7 +133,7 @@ def _hindrance(info: GroupInfo, *, new: bool) -> FlyqError | None:
     """Why a group cannot be reset; `new`: one that is not there is made."""
     if info.members:
         return GroupHasMembers(
-            f"it has {len(info.members)} members; stop them, or take them out with remove-members, and try again"
+            f"the group has {len(info.members)} members; stop them or use remove-members, then retry"
         )
     error = info_error(info)
     return None if new and isinstance(error, UnknownGroup) else error
@@ -146,7 +146,9 @@ def _missing(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
         if at.topic not in topics.partitions:
             return UnknownTopic(f"there is no topic {at.topic!r}")
         if at.partition >= topics.partitions[at.topic]:
-            return UnknownPartition(f"{at.topic} has {topics.partitions[at.topic]} partitions, none of {at.partition}")
+            return UnknownPartition(
+                f"{at.topic} has {topics.partitions[at.topic]} partitions; partition {at.partition} does not exist"
+            )
     return None
 
 

@@ -1,4 +1,4 @@
-"""Where a reset takes the committed offset of each partition: pure choices from what is there."""
+"""Compute each partition's target offset for a reset, without I/O."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def plan(
         metadata = wanted[tp][1] if wanted is not None else b""
         moves.append(Move(tp, None if now is None else now.offset, after, asked, there.end, _entry(now), metadata))
     if bounds and not moves:
-        raise UsageError("nothing is committed for these partitions that could be shifted; name another goal")
+        raise UsageError("these partitions have no committed offsets to shift; use another reset option")
     return moves
 
 

@@ -1,4 +1,4 @@
-"""What is shown of a group: its members with what they work on, its offsets with how far they are behind."""
+"""Build the output rows for a group's members, assignments, offsets and lag."""
 
 from __future__ import annotations
 

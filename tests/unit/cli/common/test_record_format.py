@@ -100,12 +100,12 @@ def test_json_lines_can_be_produced_again(
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("%q", "unknown token '%q'; known are %t, %p"),
+        ("%q", "unknown token '%q'; valid tokens: %t, %p"),
         ("%", "unknown token '%'"),
         ("%v\\q", "unknown escape"),
         ("%v\\", "unknown escape"),
         ("%v\\x1", "unknown escape"),
-        ("jsn", "-f takes value, json or a text with tokens"),
+        ("jsn", "-f takes value, json or a format string"),
         ("", "-f takes"),
     ],
 )

@@ -94,5 +94,5 @@ def test_one_bad_file_is_named_and_fails(capsys: pytest.CaptureFixture[str]) -> 
     assert verify(files, made, len(found), len(found)) == 1
     out = capsys.readouterr().out
     assert "records missing: 1, duplicates: 1, out of order: 0\n" in out
-    assert "not the same: 0.py\nnot the same: 3.py\n" in out
+    assert "content differs: 0.py\ncontent differs: 3.py\n" in out
     assert out.endswith("demo: 500 files, 1000 records, 2 mismatches\n")

@@ -84,7 +84,7 @@ def test_advertised_addresses() -> None:
     assert first.severity == OK
     assert (second.severity, second.code) == (third.severity, third.code) == (ERROR, codes.ADVERTISED_UNREACHABLE)
     assert "listen.advertise" in second.advice
-    assert "broker 1 answers there" in third.seen
+    assert "belongs to broker 1" in third.seen
 
 
 def test_two_clusters() -> None:
@@ -101,7 +101,7 @@ def test_versions_and_levels() -> None:
     )
     assert wrong(doctor_brokers.versions(facts)) == [(WARNING, codes.VERSIONS), (INFO, codes.FEATURE_LEVEL)]
     [_, level] = doctor_brokers.versions(facts)
-    assert "not 1" in level.seen
+    assert "except broker 1" in level.seen
     same = Facts(bootstrap=[answered(1, version="9")], cluster=cluster(at(1)))
     assert wrong(doctor_brokers.versions(same)) == [(INFO, codes.VERSIONS)]
 
@@ -323,6 +323,6 @@ def test_a_bundle_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bundle, "MOST_IN_ALL", 2500)
     found = unpacked(bundle.pack({"a": "x" * 5000, "b": "y" * 900, "c": "z" * 900, "d": "ok"}))
     assert len(found["a"]) <= 1000
-    assert found["a"].endswith(b"than the bundle takes\n")
+    assert found["a"].endswith(b"at the bundle size limit\n")
     assert found["LEFT_OUT.txt"] == b"c\n"
     assert found["d"] == b"ok"

@@ -3,11 +3,6 @@
 from __future__ import annotations
 
 import pytest
-
-from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
-from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, chosen
-from flyq.cli.top.sample import Sample
-from flyq.model.errors import UsageError
 from flyq.protocol.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,
@@ -16,6 +11,11 @@ from flyq.protocol.messages.cluster import (
 )
 from flyq.protocol.messages.core import LogInfo
 from flyq.protocol.messages.offset import GroupListing
+
+from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
+from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, chosen
+from flyq.cli.top.sample import Sample
+from flyq.model.errors import UsageError
 from flyq.version import __version__
 
 
@@ -90,5 +90,5 @@ def test_choice() -> None:
     some = chosen("orders.*", "orders-old", ".*", r"g\\xff")
     assert [name for name in ("orders", "orders-old", "my-orders") if some.has_topic(name)] == ["orders"]
     assert [group for group in (b"g", b"g\xff") if some.has_group(group)] == [b"g"]
-    with pytest.raises(UsageError, match="no regular expression"):
+    with pytest.raises(UsageError, match="not a regular expression"):
         chosen("(", "", "", "")

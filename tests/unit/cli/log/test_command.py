@@ -167,7 +167,7 @@ def test_paths_without_a_log(command: str, tmp_path: Path, capfdbinary: pytest.C
         code, out, err = flyq(capfdbinary, "log", command, path)
         assert (code, out, len(err.splitlines())) == (4, "", 1)
     (tmp_path / "flyq.meta").write_text("x")
-    assert "holds no partitions" in flyq(capfdbinary, "log", command, tmp_path)[2]
+    assert "contains no partitions" in flyq(capfdbinary, "log", command, tmp_path)[2]
 
 
 def test_reindex_refuses_unknown_strategies(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:

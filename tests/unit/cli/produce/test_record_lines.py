@@ -58,7 +58,7 @@ def test_key_delimiters_nulls_and_fixed_keys() -> None:
 def test_token_lines() -> None:
     parse = line_parser("%d %k=%v\\n", key=None, delimiter=None, empty_is_null=False)
     assert parse(b"17 a=b=c d") == Message(b"b=c d", b"a", None, 17)
-    with pytest.raises(UsageError, match="does not fit the format"):
+    with pytest.raises(UsageError, match="does not match the format"):
         parse(b"17 nothing")
     with pytest.raises(UsageError, match="timestamp b'x'"):
         parse(b"x a=b")
@@ -66,7 +66,7 @@ def test_token_lines() -> None:
     assert quoted(b"<a>") == Message(b"a", b"k")
     assert quoted(b"<>") == Message(None, b"k")
     for wrong in (b"a>", b"<a", b"<a>b", b""):
-        with pytest.raises(UsageError, match="does not fit"):
+        with pytest.raises(UsageError, match="does not match"):
             quoted(wrong)
     headers = line_parser("%h|%v", key=None, delimiter=None, empty_is_null=False)
     assert headers(b"a=1,b,a=2|x") == Message(b"x", None, [("a", b"1"), ("b", None), ("a", b"2")])
@@ -81,18 +81,18 @@ def test_token_formats_that_cannot_be_read(form: str) -> None:
 @pytest.mark.parametrize(
     ("line", "told"),
     [
-        (b"", "is not a record in JSON"),
-        (b"{", "is not a record in JSON"),
-        (b"[]", "is not a record in JSON"),
+        (b"", "is not a valid JSON record"),
+        (b"{", "is not a valid JSON record"),
+        (b"[]", "is not a valid JSON record"),
         (b'{"value": 5}', 'value must be text, null or {"base64"'),
         (b'{"value": {"base64": "!"}}', "value is not valid base64"),
         (b'{"value": {"base64": 5}}', "value must be text"),
         (b'{"key": []}', "key must be text"),
-        (b'{"headers": [["a"]]}', "is not a record in JSON"),
+        (b'{"headers": [["a"]]}', "is not a valid JSON record"),
         (b'{"headers": [["a", 5]]}', "a header must be text"),
-        (b'{"timestamp": "now"}', "is not a record in JSON"),
-        (b"\xff", "is not a record in JSON"),
-        (b"[" * 5000, "is not a record in JSON"),
+        (b'{"timestamp": "now"}', "is not a valid JSON record"),
+        (b"\xff", "is not a valid JSON record"),
+        (b"[" * 5000, "is not a valid JSON record"),
     ],
 )
 def test_json_lines_that_are_no_records(line: bytes, told: str) -> None:

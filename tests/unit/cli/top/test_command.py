@@ -133,7 +133,7 @@ def test_what_is_not_known_is_not_guessed() -> None:
     assert (topic["records_per_second"], topic["replica_lag"], topic["leaderless"]) == (None, None, 1)
     assert document["groups"][0]["lag_records"] is None
     assert (document["seconds"], document["records_per_second"]) == (None, None)
-    assert "throughput not known" in head(document)[1]
+    assert "throughput unknown" in head(document)[1]
     assert view(None, sample(1.0, [], []), sort=TROUBLE, every_partition=False)["topics"] == []
 
 

@@ -44,9 +44,9 @@ def test_one_group_is_a_document() -> None:
 @pytest.mark.parametrize(
     ("data", "told"),
     [
-        (b"", "first line"),
-        (b"topic,partition\n", "first line"),
-        (b"topic,partition,offset,colour\n", "first line"),
+        (b"", "expected a CSV header"),
+        (b"topic,partition\n", "expected a CSV header"),
+        (b"topic,partition,offset,colour\n", "expected a CSV header"),
         (b"topic,partition,offset\norders,x,5\n", "line 2 of the file"),
         (b"topic,partition,offset\norders,-1,5\n", "line 2 of the file"),
         (b"topic,partition,offset\norders,1,-5\n", "line 2 of the file"),

@@ -44,7 +44,7 @@ def test_a_shift_needs_something_to_shift() -> None:
     other = TopicPartition("orders", 1)
     bounds = {TP: Bounds(0, 10), other: Bounds(0, 10)}
     assert [move.tp for move in plan(Goal(To.SHIFT, 1), bounds, {other: Current(1, 5)})] == [other]
-    with pytest.raises(UsageError, match="nothing is committed"):
+    with pytest.raises(UsageError, match="no committed offsets"):
         plan(Goal(To.SHIFT, 1), bounds, {})
 
 
