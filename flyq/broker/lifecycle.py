@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
 from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
@@ -27,13 +27,13 @@ from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import observe
 from flyq.broker.monitoring.observation import Observation
-from flyq.broker.monitoring.recent_events import RecentEvents
-from flyq.broker.native.handlers.authenticate import AuthenticateHandler
+from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
-from flyq.broker.services.all_partitions import AllPartitions
-from flyq.broker.services.interfaces import Services
-from flyq.broker.services.security import SecurityServices
-from flyq.broker.services.serving_wait import ServingWait
+from flyq.broker.security import SecurityServices
+from flyq.broker.services.admin.serving_wait import ServingWait
+from flyq.broker.services.audit import Auditor
+from flyq.broker.services.context import AllPartitions, ClusterContext, LogContext
+from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import Clock
@@ -42,9 +42,10 @@ from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
 from flyq.model.ids import PartitionId
+from flyq.model.request import ServiceRequest, ServiceResult
 from flyq.net.registry import ConnectionRegistry
-from flyq.protocol.apis import AUTHENTICATE, DESCRIBE_BROKER, DESCRIBE_HISTORY, Api
-from flyq.protocol.request import Handler, Reply, Request, Stages
+from flyq.protocol.apis import Api
+from flyq.protocol.request import Request, Stages
 from flyq.raft.store.store import check_mode
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
@@ -76,16 +77,17 @@ class BrokerCore:
         self._cluster = cluster
         self.metrics = Metrics()
         self._counts = BrokerMetrics(self.metrics)
-        self._guards = SecurityServices(
+        self._security = SecurityServices(
             fs, clock, settings, self._counts, lambda: self.image.security, lambda: not self.started
         )
-        self.logins = self._guards.logins
+        self.logins = self._security.logins
         self.registry = ConnectionRegistry(self.handle, observe=self._finished, gate=self.logins)
         self.started = False
         self.stopping = False
         self.failure: FlyqError | None = None
         self._failed: asyncio.Future[FlyqError] = asyncio.get_running_loop().create_future()
         self._workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
+        self._services: BrokerServices | None = None
         self._pipeline: Pipeline | None = None
         self._logs: LogManager | None = None
         self._control_plane: ControlPlane | None = None
@@ -99,14 +101,23 @@ class BrokerCore:
 
     # -- requests -----------------------------------------------------------------------------------------
 
-    def handle(self, request: Request) -> Reply | Awaitable[Reply | None] | None:
-        """The handler of every door."""
-        if self._pipeline is None:
-            why = self._control_plane.not_ready() if self._control_plane is not None else ()
-            raise NotReady(f"the broker is starting: {(*why, 'its logs are being recovered')[0]}; retry shortly")
-        if self.failure is not None:
-            raise BrokerShuttingDown(f"the broker stops: {self.failure.message}")
+    def handle(self, request: Request) -> ServiceResult:
+        """Handle a native or REST request."""
+        if self._pipeline is None or self.failure is not None:
+            raise self._unavailable()
         return self._pipeline(request)
+
+    def execute(self, request: ServiceRequest) -> ServiceResult:
+        """Run a service operation for another protocol adapter; see `BrokerServices.execute`."""
+        if self._services is None or self.failure is not None:
+            raise self._unavailable()
+        return self._services.execute(request)
+
+    def _unavailable(self) -> FlyqError:
+        if self._services is not None and self.failure is not None:
+            return BrokerShuttingDown(f"the broker stops: {self.failure.message}")
+        why = self._control_plane.not_ready() if self._control_plane is not None else ()
+        return NotReady(f"the broker is starting: {(*why, 'its logs are being recovered')[0]}; retry shortly")
 
     def _finished(self, api: Api, seconds: float, error: int, stages: Stages | None) -> None:
         self._counts.request(api.name, seconds, error, stages)
@@ -166,12 +177,12 @@ class BrokerCore:
         report = await self._partitions.open(control_plane.machine.image)
         control_plane.follow(self._partitions)
         control_plane.tell(self._events.changed)
-        self._guards.start(self.registry, control_plane, self.facts)
+        self._security.start(self.registry, control_plane, self.facts)
         async with rollback_check(
             self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
         ):
             lease = await control_plane.join({"client": BrokerEndpoint(host, port)}, settings.rack, report)
-        self._guards.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
+        self._security.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
         await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
@@ -201,36 +212,44 @@ class BrokerCore:
         )
         return StandaloneControlPlane(context) if self._cluster is None else ClusterControlPlane(context, self._cluster)
 
+    def _contexts(
+        self, control_plane: ControlPlane, partitions: PartitionManager, groups: Groups
+    ) -> tuple[ClusterContext, LogContext]:
+        settings = self._settings
+        common = (settings.broker_id, lambda: control_plane.machine.image, self._counts, self._clock.wall_ms)
+        cluster = ClusterContext(
+            *common,
+            cluster_id=self.cluster_id,
+            consensus=control_plane.consensus,
+            advertised=settings.advertised,
+            topic_defaults=dict(settings.topic_defaults),
+            make_room=self._room.make_room,
+            raft=control_plane.raft,
+            peer_calls=control_plane.calls,
+            bounded=control_plane.bounded,
+        )
+        logs = LogContext(
+            *common,
+            partitions=AllPartitions(partitions, groups.logs),
+            workers=self._workers,
+            answer_allowance=self.registry.answer_allowance,
+            secondary=SecondaryIndexes(partitions, partitions.indexer.lookups),
+            compactor=partitions.compactor,
+            health=lambda: [reason.text for reason in not_healthy(self.facts())],
+            follower_lag=partitions.follower_lag,
+            when_flushed=partitions.shell.flushes.add if partitions.shell is not None else None,
+            isolation=self._security.isolation,
+        )
+        return cluster, logs
+
     def _serve(self, groups: Groups) -> None:
         control_plane, partitions = self._control_plane, self._partitions
         assert control_plane is not None and partitions is not None
         settings = self._settings
-        services = Services(
-            broker_id=settings.broker_id,
-            cluster_id=self.cluster_id,
-            image=lambda: control_plane.machine.image,
-            partitions=AllPartitions(partitions, groups.logs),
-            consensus=control_plane.consensus,
-            groups=groups.shell,
-            metrics=self._counts,
-            workers=self._workers,
-            secondary=SecondaryIndexes(partitions, partitions.indexer.lookups),
-            wall_ms=self._clock.wall_ms,
-            advertised=settings.advertised,
-            topic_defaults=dict(settings.topic_defaults),
-            answer_allowance=self.registry.answer_allowance,
-            make_room=self._room.make_room,
-            health=lambda: [reason.text for reason in not_healthy(self.facts())],
-            raft=control_plane.raft,
-            follower_lag=partitions.follower_lag,
-            when_flushed=partitions.shell.flushes.add if partitions.shell is not None else None,
-            peer_calls=control_plane.calls,
-            compactor=partitions.compactor,
-            isolation=self._guards.isolation,
-            bounded=control_plane.bounded,
-        )
+        cluster, logs = self._contexts(control_plane, partitions, groups)
         self._observation, lag = observe(
-            services,
+            logs,
+            groups.shell,
             self.registry,
             partitions,
             control_plane,
@@ -238,15 +257,17 @@ class BrokerCore:
             self._room,
             by_topic=settings.metrics_by_topic,
         )
-        about = DescribeBrokerHandler(services, settings, self.registry, self.facts, self.metrics.text)
+        about = DescribeBrokerHandler(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
         self._history = History(
             settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.led_starts
         )
         self._history.start()
-        more: list[tuple[Api, Handler]] = [(DESCRIBE_BROKER, about), (DESCRIBE_HISTORY, self._history)]
-        more.append((AUTHENTICATE, AuthenticateHandler(self.logins)))
-        self._pipeline = Pipeline(services, more, self._events, self._guards)
-        waits = ServingWait(settings.broker_id, partitions, services.image)
+        auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
+        self._services = BrokerServices(
+            cluster, logs, self._security.quotas, auditor, groups.shell, about, self._history
+        )
+        self._pipeline = Pipeline(self._services, cluster, logs.answer_allowance, self.logins)
+        waits = ServingWait(settings.broker_id, partitions, cluster.image)
         control_plane.serve(Method.WAIT_SERVING, waits.answer)
         if self._pipeline.forwarding is not None:
             control_plane.serve(Method.FORWARD, self._pipeline.forwarding.receive)
@@ -296,7 +317,7 @@ class BrokerCore:
     async def stop(self, clean: bool) -> None:
         """Metadata, then logs. Raises what keeps a clean stop from being clean; everything is closed all the same."""
         self.stopping = True
-        self._pipeline = None
+        self._services = self._pipeline = None
         if self._observation is not None:
             self._observation.stop()
         if self._history is not None:
@@ -305,7 +326,7 @@ class BrokerCore:
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self._workers.shutdown, wait=False)
             stack.push_async_callback(self._close_logs, clean)
-            stack.push_async_callback(self._guards.stop)
+            stack.push_async_callback(self._security.stop)
             if self._control_plane is not None:
                 stack.push_async_callback(self._control_plane.stop)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Container
 
-from flyq.protocol.request import Stages
+from flyq.model.request import StageTimer
 from flyq.telemetry.catalogue import described
 from flyq.telemetry.metrics import Cell, HistogramCell, Metrics
 
@@ -70,7 +70,7 @@ class BrokerMetrics:
         for name in [name for name in self._topics if name not in names]:
             self.forget_topic(name)
 
-    def request(self, api: str, seconds: float, error: int, stages: Stages | None = None) -> None:
+    def request(self, api: str, seconds: float, error: int, stages: StageTimer | None = None) -> None:
         """One finished request; `error` 0 = none."""
         cells = self._by_api.get((api, error))
         if cells is None:

@@ -11,9 +11,9 @@ from aiohttp import web
 from flyq.gateway.upgrade import peer_of
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
+from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages import core as m
 from flyq.protocol.request import Handler, Reply, Request
 
 M = TypeVar("M", bound=m.Message)

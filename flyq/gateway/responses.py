@@ -9,7 +9,7 @@ from aiohttp import web
 
 from flyq.model import errors
 from flyq.model.errors import FlyqError
-from flyq.protocol.messages.core import Message
+from flyq.model.messages.core import Message
 
 _encode = msgspec.json.Encoder(order=None).encode
 

@@ -24,6 +24,7 @@ from flyq.model.errors import (
     RequestTimedOut,
 )
 from flyq.model.limits import GIB, KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
+from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.model.names import terminal_text
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import open_socket, try_addresses
@@ -31,7 +32,6 @@ from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_answer, decode_error, encode_message, error_of
 from flyq.protocol.frame import Kind
-from flyq.protocol.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.version import __version__
 
 UPGRADE_PATH = "/v1/binary"

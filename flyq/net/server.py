@@ -17,6 +17,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model import limits
 from flyq.model.errors import BrokerShuttingDown, FlyqError, MalformedFrame, QuotaExceeded
 from flyq.model.limits import KIB
+from flyq.model.messages.core import Message
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
@@ -27,7 +28,6 @@ from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.budget import RECEIVE_BUFFER
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_message
 from flyq.protocol.frame import FrameHeader, Kind, pack_frame
-from flyq.protocol.messages.core import Message
 from flyq.protocol.request import Peer, Reply, Request, Stages
 
 _log = logging.getLogger("flyq.net")

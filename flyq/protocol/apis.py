@@ -31,71 +31,63 @@ class Api(NamedTuple):
     max_version: int = 1
 
 
-API_VERSIONS = Api(0, "api_versions", m.ApiVersionsRequest, m.ApiVersionsResponse)
-METADATA = Api(1, "metadata", m.MetadataRequest, m.MetadataResponse)
-CREATE_TOPICS = Api(2, "create_topics", m.CreateTopicsRequest, m.TopicsResponse)
-DELETE_TOPICS = Api(3, "delete_topics", m.DeleteTopicsRequest, m.TopicsResponse)
-ALTER_TOPICS = Api(4, "alter_topics", m.AlterTopicsRequest, m.TopicsResponse)
-DESCRIBE_TOPICS = Api(5, "describe_topics", m.DescribeTopicsRequest, m.DescribeTopicsResponse)
-PRODUCE = Api(6, "produce", m.ProduceRequest, m.ProduceResponse)
-FETCH = Api(7, "fetch", m.FetchRequest, m.FetchResponse)
-LIST_OFFSETS = Api(8, "list_offsets", m.ListOffsetsRequest, m.ListOffsetsResponse)
-DESCRIBE_LOGS = Api(9, "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse)
-DELETE_RECORDS = Api(10, "delete_records", lm.DeleteRecordsRequest, lm.DeleteRecordsResponse)
-INIT_PRODUCER_ID = Api(11, "init_producer_id", p.InitProducerIdRequest, p.InitProducerIdResponse)
-DESCRIBE_CLUSTER = Api(12, "describe_cluster", c.DescribeClusterRequest, c.DescribeClusterResponse)
-DESCRIBE_PARTITIONS = Api(13, "describe_partitions", c.DescribePartitionsRequest, c.DescribePartitionsResponse)
-ELECT_LEADERS = Api(14, "elect_leaders", c.ElectLeadersRequest, c.ElectLeadersResponse)
-RECOVER_PARTITION = Api(15, "recover_partition", c.RecoverPartitionRequest, c.RecoverPartitionResponse)
-DESCRIBE_CONFIGS = Api(16, "describe_configs", c.DescribeConfigsRequest, c.DescribeConfigsResponse)
-ALTER_CONFIGS = Api(17, "alter_configs", c.AlterConfigsRequest, c.AlterConfigsResponse)
-DESCRIBE_RAFT = Api(18, "describe_raft", c.DescribeRaftRequest, c.DescribeRaftResponse)
-TRANSFER_RAFT = Api(19, "transfer_raft", c.TransferRaftRequest, c.TransferRaftResponse)
-FIND_COORDINATOR = Api(20, "find_coordinator", o.FindCoordinatorRequest, o.FindCoordinatorResponse)
-GROUP_HEARTBEAT = Api(21, "group_heartbeat", g.GroupHeartbeatRequest, g.GroupHeartbeatResponse)
-OFFSET_COMMIT = Api(22, "offset_commit", o.OffsetCommitRequest, o.OffsetCommitResponse)
-OFFSET_FETCH = Api(23, "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse)
-LIST_GROUPS = Api(24, "list_groups", o.ListGroupsRequest, o.ListGroupsResponse)
-DESCRIBE_GROUPS = Api(25, "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse)
-DELETE_GROUPS = Api(26, "delete_groups", o.DeleteGroupsRequest, o.GroupResults)
-REMOVE_MEMBERS = Api(27, "remove_members", o.RemoveMembersRequest, o.RemoveMembersResponse)
-RESET_OFFSETS = Api(28, "reset_offsets", o.ResetOffsetsRequest, o.GroupResult)
-ALTER_GROUP = Api(29, "alter_group", o.AlterGroupRequest, o.GroupResult)
-LOOKUP = Api(30, "lookup", lk.LookupRequest, lk.LookupResponse)
-DESCRIBE_INDEXES = Api(31, "describe_indexes", i.DescribeIndexesRequest, i.DescribeIndexesResponse)
-DESCRIBE_COMPACTION = Api(32, "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse)
-RUN_COMPACTION = Api(33, "run_compaction", k.RunCompactionRequest, k.RunCompactionResponse)
-DESCRIBE_BROKER = Api(34, "describe_broker", b.DescribeBrokerRequest, b.DescribeBrokerResponse)
-VERIFY_INDEXES = Api(35, "verify_indexes", i.VerifyIndexesRequest, i.VerifyIndexesResponse)
-REBUILD_INDEXES = Api(36, "rebuild_indexes", i.RebuildIndexesRequest, i.RebuildIndexesResponse)
-AUTHENTICATE = Api(39, "authenticate", a.AuthenticateRequest, a.AuthenticateResponse)
-DESCRIBE_HISTORY = Api(40, "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse)
-DESCRIBE_USERS = Api(49, "describe_users", s.DescribeUsersRequest, s.DescribeUsersResponse)
-ALTER_USERS = Api(41, "alter_users", s.AlterUsersRequest, s.AlterUsersResponse)
-DESCRIBE_TOKENS = Api(42, "describe_tokens", s.DescribeTokensRequest, s.DescribeTokensResponse)
-ALTER_TOKENS = Api(43, "alter_tokens", s.AlterTokensRequest, s.AlterTokensResponse)
-DESCRIBE_ACLS = Api(44, "describe_acls", s.DescribeAclsRequest, s.DescribeAclsResponse)
-ALTER_ACLS = Api(45, "alter_acls", s.AlterAclsRequest, s.AlterAclsResponse)
-CHECK_ACCESS = Api(46, "check_access", s.CheckAccessRequest, s.CheckAccessResponse)
-DESCRIBE_QUOTAS = Api(47, "describe_quotas", s.DescribeQuotasRequest, s.DescribeQuotasResponse)
-ALTER_QUOTA = Api(48, "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResponse)
+APIS: dict[int, Api] = {}
 
-APIS: dict[int, Api] = {
-    api.key: api
-    for api in (
-        API_VERSIONS, METADATA, CREATE_TOPICS, DELETE_TOPICS, ALTER_TOPICS, DESCRIBE_TOPICS,
-        PRODUCE, FETCH, LIST_OFFSETS, DESCRIBE_LOGS, DELETE_RECORDS, INIT_PRODUCER_ID,
-        DESCRIBE_CLUSTER, DESCRIBE_PARTITIONS, ELECT_LEADERS, RECOVER_PARTITION, DESCRIBE_CONFIGS, ALTER_CONFIGS,
-        DESCRIBE_RAFT, TRANSFER_RAFT,
-        FIND_COORDINATOR, GROUP_HEARTBEAT, OFFSET_COMMIT, OFFSET_FETCH, LIST_GROUPS, DESCRIBE_GROUPS, DELETE_GROUPS,
-        REMOVE_MEMBERS, RESET_OFFSETS, ALTER_GROUP,
-        LOOKUP, DESCRIBE_COMPACTION, RUN_COMPACTION, DESCRIBE_BROKER,
-        DESCRIBE_INDEXES, VERIFY_INDEXES, REBUILD_INDEXES, AUTHENTICATE, DESCRIBE_HISTORY,
-        DESCRIBE_USERS, ALTER_USERS, DESCRIBE_TOKENS, ALTER_TOKENS,
-        DESCRIBE_ACLS, ALTER_ACLS, CHECK_ACCESS, DESCRIBE_QUOTAS, ALTER_QUOTA,
-    )
-}  # fmt: skip
 
+def _register(key: int, name: str, request: type[m.Message], response: type[m.Message]) -> Api:
+    assert key not in APIS, f"API key {key} is already in use"
+    api = APIS[key] = Api(key, name, request, response)
+    return api
+
+
+API_VERSIONS = _register(0, "api_versions", m.ApiVersionsRequest, m.ApiVersionsResponse)
+METADATA = _register(1, "metadata", m.MetadataRequest, m.MetadataResponse)
+CREATE_TOPICS = _register(2, "create_topics", m.CreateTopicsRequest, m.TopicsResponse)
+DELETE_TOPICS = _register(3, "delete_topics", m.DeleteTopicsRequest, m.TopicsResponse)
+ALTER_TOPICS = _register(4, "alter_topics", m.AlterTopicsRequest, m.TopicsResponse)
+DESCRIBE_TOPICS = _register(5, "describe_topics", m.DescribeTopicsRequest, m.DescribeTopicsResponse)
+PRODUCE = _register(6, "produce", m.ProduceRequest, m.ProduceResponse)
+FETCH = _register(7, "fetch", m.FetchRequest, m.FetchResponse)
+LIST_OFFSETS = _register(8, "list_offsets", m.ListOffsetsRequest, m.ListOffsetsResponse)
+DESCRIBE_LOGS = _register(9, "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse)
+DELETE_RECORDS = _register(10, "delete_records", lm.DeleteRecordsRequest, lm.DeleteRecordsResponse)
+INIT_PRODUCER_ID = _register(11, "init_producer_id", p.InitProducerIdRequest, p.InitProducerIdResponse)
+DESCRIBE_CLUSTER = _register(12, "describe_cluster", c.DescribeClusterRequest, c.DescribeClusterResponse)
+DESCRIBE_PARTITIONS = _register(13, "describe_partitions", c.DescribePartitionsRequest, c.DescribePartitionsResponse)
+ELECT_LEADERS = _register(14, "elect_leaders", c.ElectLeadersRequest, c.ElectLeadersResponse)
+RECOVER_PARTITION = _register(15, "recover_partition", c.RecoverPartitionRequest, c.RecoverPartitionResponse)
+DESCRIBE_CONFIGS = _register(16, "describe_configs", c.DescribeConfigsRequest, c.DescribeConfigsResponse)
+ALTER_CONFIGS = _register(17, "alter_configs", c.AlterConfigsRequest, c.AlterConfigsResponse)
+DESCRIBE_RAFT = _register(18, "describe_raft", c.DescribeRaftRequest, c.DescribeRaftResponse)
+TRANSFER_RAFT = _register(19, "transfer_raft", c.TransferRaftRequest, c.TransferRaftResponse)
+FIND_COORDINATOR = _register(20, "find_coordinator", o.FindCoordinatorRequest, o.FindCoordinatorResponse)
+GROUP_HEARTBEAT = _register(21, "group_heartbeat", g.GroupHeartbeatRequest, g.GroupHeartbeatResponse)
+OFFSET_COMMIT = _register(22, "offset_commit", o.OffsetCommitRequest, o.OffsetCommitResponse)
+OFFSET_FETCH = _register(23, "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse)
+LIST_GROUPS = _register(24, "list_groups", o.ListGroupsRequest, o.ListGroupsResponse)
+DESCRIBE_GROUPS = _register(25, "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse)
+DELETE_GROUPS = _register(26, "delete_groups", o.DeleteGroupsRequest, o.GroupResults)
+REMOVE_MEMBERS = _register(27, "remove_members", o.RemoveMembersRequest, o.RemoveMembersResponse)
+RESET_OFFSETS = _register(28, "reset_offsets", o.ResetOffsetsRequest, o.GroupResult)
+ALTER_GROUP = _register(29, "alter_group", o.AlterGroupRequest, o.GroupResult)
+LOOKUP = _register(30, "lookup", lk.LookupRequest, lk.LookupResponse)
+DESCRIBE_COMPACTION = _register(32, "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse)
+RUN_COMPACTION = _register(33, "run_compaction", k.RunCompactionRequest, k.RunCompactionResponse)
+DESCRIBE_BROKER = _register(34, "describe_broker", b.DescribeBrokerRequest, b.DescribeBrokerResponse)
+DESCRIBE_INDEXES = _register(31, "describe_indexes", i.DescribeIndexesRequest, i.DescribeIndexesResponse)
+VERIFY_INDEXES = _register(35, "verify_indexes", i.VerifyIndexesRequest, i.VerifyIndexesResponse)
+REBUILD_INDEXES = _register(36, "rebuild_indexes", i.RebuildIndexesRequest, i.RebuildIndexesResponse)
+AUTHENTICATE = _register(39, "authenticate", a.AuthenticateRequest, a.AuthenticateResponse)
+DESCRIBE_HISTORY = _register(40, "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse)
+DESCRIBE_USERS = _register(49, "describe_users", s.DescribeUsersRequest, s.DescribeUsersResponse)
+ALTER_USERS = _register(41, "alter_users", s.AlterUsersRequest, s.AlterUsersResponse)
+DESCRIBE_TOKENS = _register(42, "describe_tokens", s.DescribeTokensRequest, s.DescribeTokensResponse)
+ALTER_TOKENS = _register(43, "alter_tokens", s.AlterTokensRequest, s.AlterTokensResponse)
+DESCRIBE_ACLS = _register(44, "describe_acls", s.DescribeAclsRequest, s.DescribeAclsResponse)
+ALTER_ACLS = _register(45, "alter_acls", s.AlterAclsRequest, s.AlterAclsResponse)
+CHECK_ACCESS = _register(46, "check_access", s.CheckAccessRequest, s.CheckAccessResponse)
+DESCRIBE_QUOTAS = _register(47, "describe_quotas", s.DescribeQuotasRequest, s.DescribeQuotasResponse)
+ALTER_QUOTA = _register(48, "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResponse)
 
 NEEDED = 30
 """APIs below this number every broker speaks; a client meets brokers that are older than later ones."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -10,6 +10,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
 from flyq.model.messages.core import ErrorResponse, Message
+from flyq.model.messages.core import error_fields as error_fields
 
 M = TypeVar("M", bound=Message)
 
@@ -62,8 +63,3 @@ def decode_error(data: Buffer) -> FlyqError:
 def error_of(error: ErrorResponse) -> FlyqError:
     """The exception."""
     return error_from_code(error.code, error.message, error.details)
-
-
-def error_fields(error: FlyqError) -> dict[str, Any]:
-    """`error`, `message`, `details` for a `Result`."""
-    return {"error": error.code, "message": error.message[:4000], "details": error.details or None}

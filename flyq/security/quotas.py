@@ -13,8 +13,8 @@ from types import MappingProxyType
 from typing import Any
 
 from flyq.model.errors import QuotaExceeded
+from flyq.model.request import Peer
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
-from flyq.protocol.request import Peer
 from flyq.security.authn.attempts import place_of
 from flyq.security.bucket import TokenBucket
 

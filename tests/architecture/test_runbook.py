@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.broker.monitoring import health_partitions
+from flyq.broker.services.admin import partition_health
 from flyq.model import reasons
 from flyq.model.reasons import CODES
 
@@ -70,7 +70,7 @@ def test_no_code_is_given_that_is_not_in_the_table() -> None:
     literal = re.compile(r"\b(?:Finding|Reason|ReasonInfo|Problem)\(\s*(?:[A-Z]+,\s*)?f?\"[a-z-]+\"")
     for path in (*(ROOT / "flyq" / "broker").rglob("*.py"), *(ROOT / "flyq" / "cli").glob("*.py")):
         assert not literal.search(path.read_text()), path
-    kinds = {value for name, value in vars(health_partitions).items() if name.isupper() and isinstance(value, str)}
+    kinds = {value for name, value in vars(partition_health).items() if name.isupper() and isinstance(value, str)}
     assert kinds <= CODES
 
 

@@ -12,7 +12,6 @@ import flyq
 from flyq import TopicPartition
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
-from flyq.broker.native.handlers import fetch_wait
 from flyq.client.api import Client
 from flyq.model import errors as e
 from tests.support.fake_broker import Events
@@ -99,7 +98,7 @@ async def test_positions(client: Client) -> None:
 
 
 async def test_a_long_poll_is_woken_at_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetch_wait, "MAX_WAIT_MS", LONG_MS)
+    monkeypatch.setattr("flyq.broker.services.fetch.MAX_WAIT_MS", LONG_MS)
     await client.admin.create_topics(["t"])
     loop = asyncio.get_running_loop()
     async with client.producer() as producer, client.consumer("t", fetch_max_wait_ms=LONG_MS) as consumer:

@@ -16,8 +16,8 @@ from flyq.client.producer import topics
 from flyq.client.producer.producer import Producer
 from flyq.model import errors as e
 from flyq.model.messages import core as m
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 from flyq.records.message import Message
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker
 from tests.support.timeouts import HANG_SECONDS, LONG_MS

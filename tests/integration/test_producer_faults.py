@@ -17,8 +17,8 @@ from flyq.client.producer.producer import Producer
 from flyq.model import errors as e
 from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, FakeBroker
 from tests.support.seed import SEED
 from tests.support.timeouts import LONG_SECONDS

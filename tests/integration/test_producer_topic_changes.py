@@ -225,7 +225,7 @@ async def test_a_default_producer_sends_the_largest_record(client: Client, admin
 
 async def test_topics_on_later_metadata_pages(client: Client, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
     await admin.create_topics(["u", "v"])
-    monkeypatch.setattr("flyq.broker.native.handlers.metadata.PAGE_PARTITIONS", 1)
+    monkeypatch.setattr("flyq.broker.services.metadata.PAGE_PARTITIONS", 1)
     producer = client.producer()
     deliveries = [producer.send_nowait(topic, b"v") for topic in "tuv"]
     assert [(await delivery).topic for delivery in deliveries] == list("tuv")

@@ -16,7 +16,9 @@ from typing import Any
 from flyq.broker.cluster.raft_view import SingleRaft
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.native.pipeline import Pipeline
-from flyq.broker.services.interfaces import Services
+from flyq.broker.services.audit import Auditor
+from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.gateway.app import Gateway
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
@@ -24,6 +26,7 @@ from flyq.model.errors import NotAvailable, NotLeader, UnknownBroker
 from flyq.model.ids import PartitionId
 from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.net.registry import ConnectionRegistry
+from flyq.security.quotas import Quotas
 from flyq.telemetry.metrics import Metrics
 from tests.support.metadata_cluster import MetadataCluster
 
@@ -126,20 +129,17 @@ class AdminBrokers:
 
     async def _start(self, broker: int) -> None:
         metrics = Metrics()
-        services = Services(
-            broker_id=broker,
-            cluster_id="c",
-            image=lambda: self.metadata.image,
-            partitions=NoPartitions(),  # type: ignore[arg-type]
-            consensus=self.metadata,  # type: ignore[arg-type]
-            metrics=BrokerMetrics(metrics),
-            workers=self._workers,
-            wall_ms=lambda: 0,
+        common = (broker, lambda: self.metadata.image, BrokerMetrics(metrics), lambda: 0)
+        raft = self.raft[broker] if self._count > 1 else SingleRaft(self.metadata)  # type: ignore[arg-type]
+        cluster = ClusterContext(*common, "c", self.metadata, raft=raft)  # type: ignore[arg-type]
+        logs = LogContext(
+            *common,
+            NoPartitions(),  # type: ignore[arg-type]
+            self._workers,
             health=lambda: self.health.get(broker, []),
             follower_lag=lambda partition: self.lags.get(partition, {}),
-            raft=self.raft[broker] if self._count > 1 else SingleRaft(self.metadata),  # type: ignore[arg-type]
         )
-        registry = ConnectionRegistry(Pipeline(services))
+        registry = ConnectionRegistry(make_pipeline(cluster, logs))
         gateway = Gateway(registry, lambda: HealthFacts(started=True, leader=1), metrics)
         await gateway.listen("127.0.0.1", 0)
         self._gateways[broker] = gateway, registry
@@ -151,3 +151,9 @@ class AdminBrokers:
         await gateway.stop_accepting()
         await registry.close(0)
         await gateway.close()
+
+
+def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
+    """The real request path, without quotas or an audit log."""
+    auditor = Auditor(cluster.image, lambda event: None, lambda text, who: None)
+    return Pipeline(BrokerServices(cluster, logs, Quotas(), auditor), cluster, logs.answer_allowance)

@@ -18,11 +18,12 @@ from flyq.model.limits import MIB
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import log as lm
+from flyq.model.messages.core import error_fields
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.net.listen import close_port
 from flyq.protocol import apis
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, Frame, FrameAssembler
-from flyq.protocol.codec import decode_message, encode_error, encode_message, error_fields
+from flyq.protocol.codec import decode_message, encode_error, encode_message
 from flyq.protocol.frame import Kind, pack_frame
 from flyq.records.header import BatchHeader, iter_headers, stamp
 from flyq.records.reader import read_records

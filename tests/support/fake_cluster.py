@@ -14,8 +14,8 @@ from typing import Any
 
 from flyq.model.errors import FencedLeaderEpoch, FlyqError, LeaseExpired, NotLeader, NotReady, UnknownTopicId
 from flyq.model.messages import core as m
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 from tests.support.fake_broker import DROP, DROP_AFTER, Answer, FakeBroker, FakeLog
 
 CATCH_UP_SECONDS = 0.02

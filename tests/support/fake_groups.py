@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from flyq.broker.groups.driver import GroupDriver
-from flyq.broker.native.handlers.offsets import committed
+from flyq.broker.services.groups import committed
 from flyq.groups.commits import Done
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import Command, decode_command, encode_command
@@ -30,8 +30,8 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator
 from flyq.model.messages import group as g
 from flyq.model.messages import offset as o
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 from flyq.raft.interfaces import Applied
 from tests.support.fake_broker import Answer, FakeBroker, Watch
 from tests.support.metadata_cluster import MetadataCluster

@@ -7,12 +7,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.metadata_watch import MetadataWatch, Told
 from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import RaftView, SingleRaft
 from flyq.broker.cluster.registrar import BrokerRegistrar
-from flyq.broker.services.interfaces import Bounded, PeerCalls
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint, Command
@@ -20,7 +20,7 @@ from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
-from flyq.raft.interfaces import Consensus
+from flyq.raft.interfaces import Applied, Consensus
 from flyq.raft.standalone import StandaloneNode
 from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
@@ -29,6 +29,14 @@ from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translated
 from flyq.storage.datadir.open_report import OpenReport
 from flyq.storage.manager import LogManager
+
+
+class Bounded(Protocol):
+    """Consensus for one request, which has an end."""
+
+    async def propose(self, command: bytes) -> Applied: ...
+
+    async def barrier(self) -> int: ...
 
 
 class ControlPlaneContext(NamedTuple):
@@ -67,7 +75,7 @@ class ControlPlane(ABC):
     consensus: Consensus
     raft: RaftView
     frames: FrameSender | None = None
-    calls: PeerCalls | None = None
+    calls: Calls | None = None
     bounded: Callable[[float], Bounded] | None = None
     _watch: MetadataWatch
     _proposals: Proposals

@@ -24,7 +24,7 @@ class RaftCounts(NamedTuple):
 
 
 class RaftView(Protocol):
-    """Made once for a broker; `Services.raft`."""
+    """Made once for a broker; `ClusterContext.raft`."""
 
     def describe(self) -> DescribeRaftResponse:
         """As it is now. Raises `NotReady` while the node starts."""

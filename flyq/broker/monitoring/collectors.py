@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
-from flyq.broker.services.interfaces import Services
+from flyq.broker.services.context import BrokerContext
 from flyq.model.errors import (
     BrokerBusy,
     FlyqError,
@@ -39,13 +39,13 @@ class BrokerReadings:
 
     def __init__(
         self,
-        services: Services,
+        context: BrokerContext,
         registry: ConnectionRegistry,
         partitions: PartitionManager,
         control_plane: ControlPlane,
         facts: Callable[[], HealthFacts],
     ) -> None:
-        self._services = services
+        self._context = context
         self._registry = registry
         self._partitions = partitions
         self._control_plane = control_plane
@@ -71,13 +71,13 @@ class BrokerReadings:
 
     def _connections(self) -> Iterator[Snapshot]:
         registry, links = self._registry, self._control_plane.links()
-        errors = self._services.metrics.errors()
+        errors = self._context.metrics.errors()
         yield reading("flyq_connections", [(("client",), len(registry.connections)), (("broker",), links.connected)])
         refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
         yield reading("flyq_limit_refusals_total", refused)
         failures = [
             (("peer",), links.refused),
-            (("login",), self._services.metrics.logins.cell("refused").value),
+            (("login",), self._context.metrics.logins.cell("refused").value),
             (("principal",), errors.get(NotAuthorized.code, 0)),
         ]
         yield reading("flyq_auth_failures_total", failures)
@@ -88,8 +88,8 @@ class BrokerReadings:
         yield one("flyq_unsent_answer_bytes", registry.unsent)
 
     def _cluster(self) -> Iterator[Snapshot | None]:
-        image, me = self._services.image(), self._services.broker_id
-        self._services.metrics.keep_topics(image.topics_by_name)
+        image, me = self._context.image(), self._context.broker_id
+        self._context.metrics.keep_topics(image.topics_by_name)
         leaderless = under_replicated = under_min_isr = led = 0
         for topic in list(image.topics_by_id.values()):
             min_insync = image.min_insync(topic)

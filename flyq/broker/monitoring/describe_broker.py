@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, cast
 
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
-from flyq.broker.services.interfaces import Services
+from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
 from flyq.host import process
 from flyq.model.limits import MIB
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
+from flyq.model.request import Reply, ServiceRequest
 from flyq.net.registry import ConnectionRegistry
-from flyq.protocol.request import Reply, Request
 from flyq.telemetry.metrics import HistogramCell
 from flyq.version import __version__
 
@@ -33,40 +33,42 @@ class DescribeBrokerHandler:
 
     def __init__(
         self,
-        services: Services,
+        context: LogContext,
+        cluster_id: str,
         settings: BrokerSettings,
         registry: ConnectionRegistry,
         facts: Callable[[], HealthFacts],
         metrics: Callable[[], Awaitable[bytes]],
     ) -> None:
         """`metrics`: all of them as text."""
-        self._services = services
+        self._context = context
+        self._cluster_id = cluster_id
         self._settings = settings
         self._registry = registry
         self._facts = facts
         self._metrics = metrics
-        self._started_ms = services.wall_ms()
+        self._started_ms = context.wall_ms()
 
-    async def __call__(self, request: Request) -> Reply:
+    async def __call__(self, request: ServiceRequest) -> Reply:
         """Raises nothing."""
-        services, settings = self._services, self._settings
+        context, settings = self._context, self._settings
         wanted = cast(DescribeBrokerRequest, request.message).metrics
         metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""
         loop = asyncio.get_running_loop()
-        found = await loop.run_in_executor(services.workers, self._look)
-        certificates = await loop.run_in_executor(services.workers, settings.certificates)
-        image, facts = services.image(), self._facts()
-        me = image.brokers.get(services.broker_id)
+        found = await loop.run_in_executor(context.workers, self._look)
+        certificates = await loop.run_in_executor(context.workers, settings.certificates)
+        image, facts = context.image(), self._facts()
+        me = image.brokers.get(context.broker_id)
         return Reply(
             DescribeBrokerResponse(
-                broker_id=services.broker_id,
-                cluster_id=services.cluster_id,
+                broker_id=context.broker_id,
+                cluster_id=self._cluster_id,
                 version=__version__,
                 python=process.python_version(),
                 event_loop=type(loop).__module__.partition(".")[0],
                 incarnation=me.incarnation if me is not None else 0,
                 started_ms=self._started_ms,
-                wall_ms=services.wall_ms(),
+                wall_ms=context.wall_ms(),
                 level=me.level if me is not None else 1,
                 feature_level=image.feature_level,
                 filesystem=found.filesystem,
@@ -78,8 +80,8 @@ class DescribeBrokerHandler:
                 connections=len(self._registry.connections),
                 encrypted=settings.encrypted,
                 exposed=settings.exposed,
-                fsync=latency(services.metrics.fsync),
-                loop_lag=latency(services.metrics.loop_lag),
+                fsync=latency(context.metrics.fsync),
+                loop_lag=latency(context.metrics.loop_lag),
                 certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
             ),

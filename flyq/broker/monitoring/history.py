@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from typing import cast
 
-from flyq.broker.groups.lag import GroupLag, Place
+from flyq.broker.monitoring.lag import GroupLag, Place
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.model.errors import FlyqError
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
-from flyq.protocol.request import Reply, Request
+from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
 
 SAMPLE_MS = 2_000
@@ -66,7 +66,7 @@ class History:
         for task in self._tasks:
             task.cancel()
 
-    async def __call__(self, request: Request) -> Reply:
+    async def __call__(self, request: ServiceRequest) -> Reply:
         """Raises nothing."""
         message = cast(DescribeHistoryRequest, request.message)
         answer = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)

@@ -5,19 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flyq.broker.cluster.control_plane import ControlPlane
-from flyq.broker.groups.lag import GroupLag
+from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerReadings
 from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.observation import Observation
 from flyq.broker.monitoring.partition_collectors import PartitionReadings
-from flyq.broker.services.interfaces import Services
+from flyq.broker.services.context import LogContext
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
 from flyq.storage.datadir.disk_reserve import DiskReserve
 
 
 def observe(
-    services: Services,
+    context: LogContext,
+    groups: GroupDriver,
     registry: ConnectionRegistry,
     partitions: PartitionManager,
     control_plane: ControlPlane,
@@ -26,15 +28,15 @@ def observe(
     *,
     by_topic: bool,
 ) -> tuple[Observation, GroupLag]:
-    """Begin to watch, and let `services.metrics` tell all that there is to tell. Stop the first that is returned."""
-    metrics = services.metrics.metrics
-    observation = Observation(services.metrics, services.workers, registry, room)
+    """Begin to watch, and let `context.metrics` tell all that there is to tell. Stop the first that is returned."""
+    metrics = context.metrics.metrics
+    observation = Observation(context.metrics, context.workers, registry, room)
     observation.start()
-    logs = PartitionReadings(partitions, services.secondary, services.wall_ms, by_topic=by_topic)
-    lag = GroupLag(services, by_topic=by_topic)
+    logs = PartitionReadings(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
+    lag = GroupLag(context, groups, by_topic=by_topic)
     for prepare in (observation.prepare, logs.prepare, lag.refresh):
         metrics.preparation(prepare)
-    readings = BrokerReadings(services, registry, partitions, control_plane, facts)
+    readings = BrokerReadings(context, registry, partitions, control_plane, facts)
     for source in (observation.snapshots, readings.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
     return observation, lag

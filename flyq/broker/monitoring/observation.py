@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterable
 from concurrent.futures import Executor
 
-from flyq.broker.native.slow_clients import SlowClientEvictor
+from flyq.broker.monitoring.slow_clients import SlowClientEvictor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host import process
 from flyq.host.clock import stopwatch

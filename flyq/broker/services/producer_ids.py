@@ -2,6 +2,8 @@
 
 The next block is asked for while the present one is half full, so that hardly anybody waits. A block whose command had
 an unknown outcome, or that a stopped broker had left, is never given out: ids are plenty, and unique for ever.
+
+init_producer_id (11): a new producer id, or the next epoch of one (P1, P5).
 """
 
 from __future__ import annotations
@@ -9,9 +11,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
+from typing import cast
 
-from flyq.broker.cluster.producer_owners import OWNERS_LEVEL
-from flyq.broker.services.interfaces import Services
+from flyq.broker.cluster.producer_owners import OWNERS_LEVEL, id_for, number_of
+from flyq.broker.services.context import ClusterContext
 from flyq.metadata.commands.commands import (
     AllocateProducerIds,
     BumpProducerEpoch,
@@ -22,6 +25,8 @@ from flyq.metadata.commands.commands import (
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, OutcomeUnknown
 from flyq.model.limits import PRODUCER_ID_BLOCK
+from flyq.model.messages.producer import NO_ID, InitProducerIdRequest, InitProducerIdResponse
+from flyq.model.request import Reply, ServiceRequest
 
 _ATTEMPTS = 3
 """A command without a known outcome is proposed again, that often."""
@@ -30,8 +35,8 @@ _ATTEMPTS = 3
 class ProducerIds:
     """One per broker; everything runs on the event loop. Methods raise what consensus raises."""
 
-    def __init__(self, services: Services, block: int = PRODUCER_ID_BLOCK) -> None:
-        self._services = services
+    def __init__(self, context: ClusterContext, block: int = PRODUCER_ID_BLOCK) -> None:
+        self._context = context
         self._block = block
         self._ranges: deque[range] = deque()
         self._left = 0
@@ -58,7 +63,7 @@ class ProducerIds:
 
     async def let_have_owners(self) -> None:
         """M9: begin with owners once people have names and every broker knows of them."""
-        image = self._services.image()
+        image = self._context.image()
         if not image.security.enabled or image.feature_level >= OWNERS_LEVEL:
             return
         if all(broker.level >= OWNERS_LEVEL for broker in image.brokers.values()):
@@ -74,7 +79,7 @@ class ProducerIds:
 
     async def _fetch(self) -> None:
         try:
-            reply = await self._propose(AllocateProducerIds(self._services.broker_id, self._block))
+            reply = await self._propose(AllocateProducerIds(self._context.broker_id, self._block))
         finally:
             self._refill = None
         self._ranges.append(range(reply["first"], reply["first"] + reply["count"]))
@@ -83,7 +88,7 @@ class ProducerIds:
     async def _propose(self, command: Command) -> dict[str, int]:
         for attempt in range(_ATTEMPTS):
             try:
-                applied = await self._services.consensus.propose(encode_command(command))
+                applied = await self._context.consensus.propose(encode_command(command))
             except OutcomeUnknown:
                 if attempt == _ATTEMPTS - 1:
                     raise
@@ -99,3 +104,29 @@ def _looked_at(task: asyncio.Task[None]) -> None:
     """Whoever waits is told of a failure; if nobody does, the next one asks again."""
     if not task.cancelled():
         task.exception()
+
+
+class InitProducerIdHandler:
+    """A coroutine: the answer may need a metadata command."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._ids = ProducerIds(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Who asks for the next epoch of an id that is not his gets a new one. Raises `InvalidRequest` for half an
+        identity, and for an id that was never given out."""
+        message = cast(InitProducerIdRequest, request.message)
+        if (message.producer_id == NO_ID) != (message.producer_epoch == NO_ID):
+            raise InvalidRequest(
+                f"producer_id {message.producer_id} and producer_epoch {message.producer_epoch}: give both, or neither"
+            )
+        await self._ids.let_have_owners()
+        principal, number = request.peer.principal, None
+        if message.producer_id != NO_ID:
+            number = number_of(message.producer_id, principal, self._context.image())
+        if number is None:
+            number, epoch = await self._ids.take(), 0
+        else:
+            number, epoch = await self._ids.bump(number, message.producer_epoch)
+        return Reply(InitProducerIdResponse(id_for(number, principal, self._context.image()), epoch))

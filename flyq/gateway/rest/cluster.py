@@ -13,11 +13,11 @@ from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import error_body, json_response, whole
 from flyq.model import reasons as codes
 from flyq.model.errors import FlyqError
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
 from flyq.protocol import apis
-from flyq.protocol.messages import broker as b
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import history as h
 
 MOST_REASONS = 200
 """Told one by one; all are counted."""

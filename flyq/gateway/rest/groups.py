@@ -9,18 +9,18 @@ from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
 
-from flyq.broker.groups.lag import MOST_HOLES
 from flyq.broker.monitoring.history import together
+from flyq.broker.monitoring.lag import MOST_HOLES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_response
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
 from flyq.model.limits import MAX_GROUP_ID
+from flyq.model.messages import core as m
+from flyq.model.messages import history as h
+from flyq.model.messages import offset as o
+from flyq.model.messages.history import GroupTrend
 from flyq.model.names import group_text
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import history as h
-from flyq.protocol.messages import offset as o
-from flyq.protocol.messages.history import GroupTrend
 from flyq.records.first import first_timestamp
 
 AT_ONCE = 16

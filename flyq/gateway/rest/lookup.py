@@ -12,9 +12,9 @@ from flyq.gateway.responses import json_response
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, error_from_code
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
+from flyq.model.messages import core as m
+from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest, LookupResponse
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest, LookupResponse
 from flyq.records.json_form import json_bytes, json_headers
 from flyq.records.reader import read_records
 

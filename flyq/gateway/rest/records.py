@@ -19,9 +19,9 @@ from flyq.gateway.rest.browsing import Filter, Page, PageRequest, take, take_bef
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
+from flyq.model.messages import core as m
 from flyq.model.times import parse_time_ms
 from flyq.protocol import apis
-from flyq.protocol.messages import core as m
 
 MOST_RECORDS = 500
 MOST_PARTITIONS = 64

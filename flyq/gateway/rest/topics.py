@@ -16,12 +16,12 @@ from flyq.gateway.rest.lookup import RestLookup
 from flyq.gateway.rest.records import RestRecords
 from flyq.model.errors import FlyqError, InvalidRequest, NotLeader, error_from_code
 from flyq.model.limits import MAX_TOPICS_PER_REQUEST
+from flyq.model.messages import cluster as c
+from flyq.model.messages import compaction as k
+from flyq.model.messages import core as m
+from flyq.model.messages import index as i
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages import compaction as k
-from flyq.protocol.messages import core as m
-from flyq.protocol.messages import index as i
 from flyq.protocol.request import Handler
 
 _INDEX_PAGE = 250

@@ -13,6 +13,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct, field
 
+from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MAX_TOPICS_PER_REQUEST
 
 Id = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -42,6 +43,11 @@ class Result(Message):
     error: int = 0
     message: str = ""
     details: dict[str, Any] | None = None
+
+
+def error_fields(error: FlyqError) -> dict[str, Any]:
+    """`error`, `message`, `details` for a `Result`."""
+    return {"error": error.code, "message": error.message[:4000], "details": error.details or None}
 
 
 class PartitionRef(Message):

@@ -472,7 +472,7 @@ async def test_deleted_records_are_no_lag(rig: Any) -> None:
 
 
 async def test_groups_come_in_pages(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.broker.native.handlers.group_admin.PAGE_GROUPS", 3)
+    monkeypatch.setattr("flyq.broker.services.admin.groups.PAGE_GROUPS", 3)
     topic_id = await topic(rig, 1)
     ids = [b"g/%d\xff" % n for n in range(7)]
     for group in ids:

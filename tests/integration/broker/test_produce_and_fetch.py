@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.native.handlers import fetch_wait
 from flyq.model.errors import (
     CorruptBatch,
     FencedLeaderEpoch,
@@ -83,7 +82,7 @@ async def test_several_partitions_fail_alone(rig: Any) -> None:
 
 async def test_a_long_poll_wakes_with_the_record(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     await rig.create("orders", 2)
-    monkeypatch.setattr(fetch_wait, "MAX_WAIT_MS", LONG_MS)  # Far beyond the rig's request timeout.
+    monkeypatch.setattr("flyq.broker.services.fetch.MAX_WAIT_MS", LONG_MS)  # Far beyond the rig's request timeout.
     waiting = asyncio.ensure_future(rig.fetch("orders", partition=1, max_wait_ms=LONG_MS))
     # answers of one connection may overtake each other: this one proves that the fetch is under way
     await rig.ask(apis.API_VERSIONS, m.ApiVersionsRequest())

@@ -9,16 +9,16 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from flyq.broker.services.interfaces import Services
+from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, OffsetOutOfRange, UnknownTopicId
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES
 from flyq.model.messages.core import Message
+from flyq.model.request import Peer, ServiceRequest
 from flyq.model.topic_config import TopicConfig
 from flyq.protocol import apis
-from flyq.protocol.request import Peer, Request
 from flyq.telemetry.metrics import Metrics
 
 
@@ -138,17 +138,15 @@ class World:
         self.allowance = MAX_FETCH_BYTES
         self.topics: dict[str, TopicState] = {}
         self.partitions = FakePartitions()
-        self.services = Services(
-            broker_id=1,
-            cluster_id="c",
-            image=self.image,
-            partitions=self.partitions,  # type: ignore[arg-type]
-            consensus=FakeConsensus(),  # type: ignore[arg-type]
-            metrics=BrokerMetrics(self.metrics),
-            workers=self.workers,
-            wall_ms=lambda: 0,
-            answer_allowance=lambda: self.allowance,
-        )
+        common = (1, self.image, BrokerMetrics(self.metrics), lambda: 0)
+        self.cluster = ClusterContext(*common, "c", FakeConsensus())  # type: ignore[arg-type]
+        self.logs = LogContext(*common, self.partitions, self.workers, lambda: self.allowance)  # type: ignore[arg-type]
+
+    def configure(self, **fields: object) -> None:
+        """Set fields that both contexts have."""
+        for name, value in fields.items():
+            setattr(self.cluster, name, value)
+            setattr(self.logs, name, value)
 
     def add(self, partition: FakePartition) -> FakePartition:
         self.partitions.by_id[partition.id] = partition
@@ -166,8 +164,9 @@ class World:
         return {labels: value for s in self.metrics.snapshot() if s.name == name for labels, value in s.samples}
 
 
-def request(api: apis.Api, message: Message, payload: bytes | bytearray = b"") -> Request:
-    return Request(api, 1, 7, message, memoryview(bytearray(payload)), Peer("127.0.0.1:1", "localhost", 7171))
+def request(api: apis.Api, message: Message, payload: bytes | bytearray = b"") -> ServiceRequest:
+    assert isinstance(message, api.request)
+    return ServiceRequest(Peer("127.0.0.1:1", "localhost", 7171), message, memoryview(bytearray(payload)))
 
 
 @pytest.fixture
@@ -207,5 +206,5 @@ def make_partition(world: World) -> Callable[..., FakePartition]:
 
 
 @pytest.fixture
-def make_request() -> Callable[..., Request]:
+def make_request() -> Callable[..., ServiceRequest]:
     return request

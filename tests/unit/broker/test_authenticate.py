@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from flyq.broker.native.handlers.authenticate import AuthenticateHandler
+from flyq.broker.native.handshake import AuthenticateHandler
 from flyq.gateway.login import LoginPage
 from flyq.model.errors import AuthenticationFailed, BrokerBusy
 from flyq.model.messages.authenticate import SCRAM, AuthenticateRequest, AuthenticateResponse

@@ -13,13 +13,12 @@ from flyq.broker.native.forwarding.split import (
     Answer,
     by_leader,
     by_size,
-    check_sizes,
     cut,
-    cut_payload,
     failed,
     fitting,
     merge,
 )
+from flyq.broker.services.produce import check_sizes, cut_payload
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
 from flyq.model.messages import core as m

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
 from flyq.broker.native.forwarding.split import Answer, Pieces, cut, failed, merge
-from flyq.broker.native.handlers.fetch_wait import MAX_MIN_BYTES, MAX_WAIT_MS
+from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB

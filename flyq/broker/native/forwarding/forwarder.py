@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
+from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.native.forwarding.codec import decode_forwarded, encode_forwarded
 from flyq.broker.native.forwarding.fetch import ForwardedFetch, ForwardedFetches
 from flyq.broker.native.forwarding.split import (
@@ -24,15 +25,13 @@ from flyq.broker.native.forwarding.split import (
     Answer,
     Pieces,
     by_leader,
-    check_sizes,
     cut,
-    cut_payload,
     failed,
     fitting,
-    joined,
     merge,
 )
-from flyq.broker.services.interfaces import PeerCalls, Services
+from flyq.broker.services.context import BrokerContext
+from flyq.broker.services.produce import check_sizes, cut_payload, joined
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     BrokerBusy,
@@ -48,6 +47,7 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.messages import core as m
+from flyq.model.request import ServiceResult
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.request import Reply, Request
@@ -64,26 +64,25 @@ LOOK_UP_SECONDS = 10.0
 OTHER_SECONDS = 2.0
 """For questions about another broker: who asks wants to know soon that it is silent."""
 
-Result: TypeAlias = Reply | Awaitable[Reply | None] | None
-
 
 class Forwarding:
-    """Both sides. `handle` is the pipeline behind this, `receive` that for what peers pass on; `route` and `receive`
-    take their place in the order of calls before they return."""
+    """Sends and receives forwarded requests. `handle` executes a request on this broker.
+
+    `route` and `receive` fix the order of a request before they return.
+    """
 
     def __init__(
         self,
-        services: Services,
-        calls: PeerCalls,
-        handle: Callable[[Request], Result],
-        receive: Callable[[Request], Result],
+        context: BrokerContext,
+        calls: Calls,
+        handle: Callable[[Request], ServiceResult],
+        allowance: Callable[[], int],
     ) -> None:
-        self._services = services
+        self._context = context
         self._calls = calls
         self._handle = handle
-        self._handle_received = receive
-        self._me = services.broker_id
-        self._fetches = ForwardedFetches(self._me, self._here, self._ask, services.answer_allowance)
+        self._me = context.broker_id
+        self._fetches = ForwardedFetches(self._me, self._here, self._ask, allowance)
         self._under_way = 0
         self._received = 0
         self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
@@ -94,21 +93,24 @@ class Forwarding:
 
     # -- out ----------------------------------------------------------------------------------------------
 
-    def route(self, request: Request) -> Result:
+    def is_local(self, request: Request) -> bool:
+        """Return whether a request is known to need no other broker."""
+        if request.api is apis.DESCRIBE_LOGS:
+            return False
+        message: Any = request.message
+        for ref in message.partitions:  # noqa: SIM110 - a generator is slower, and this is the hot path
+            if self._leader_of(ref.topic_id, ref.partition) != self._me:
+                return False
+        return True
+
+    def route(self, request: Request) -> ServiceResult:
         """The answer to a client's request that `SHAPES` knows. Raises as the handler, and `BrokerBusy`."""
         if request.api is apis.DESCRIBE_LOGS:
             return self._route_logs(request)
         message: Any = request.message
-        partitions = message.partitions
-        if len(partitions) == 1:
-            leader = self._leader_of(partitions[0].topic_id, partitions[0].partition)
-            if leader == self._me:
-                return self._handle(request)
-            pieces: Pieces = {leader: [0]}
-        else:
-            pieces = by_leader(partitions, self._leader_of)
-            if len(pieces) < 2 and (not pieces or self._me in pieces):
-                return self._handle(request)
+        pieces = by_leader(message.partitions, self._leader_of)
+        if pieces.keys() <= {self._me}:
+            return self._handle(request)
         self._check_room()
         if request.api is apis.FETCH:
             return self._counted(ForwardedFetch(self._fetches, request, pieces).run())
@@ -119,7 +121,7 @@ class Forwarding:
     async def ask_broker(self, request: Request, broker: int) -> Reply:
         """What `broker` says of itself. Raises its error, `UnknownBroker`, and `BrokerUnreachable`, `RequestTimedOut`,
         `OutcomeUnknown` when it does not answer."""
-        known = self._services.image().brokers
+        known = self._context.image().brokers
         if broker not in known:
             raise UnknownBroker(f"there is no broker {broker}; there are {', '.join(map(str, sorted(known)))}")
         self._check_room()
@@ -132,7 +134,7 @@ class Forwarding:
 
     def _leader_of(self, topic_id: int, partition: int) -> int:
         """This broker also where nobody leads, or nothing is known: its handler says why."""
-        state = self._services.image().partition(PartitionId(topic_id, partition))
+        state = self._context.image().partition(PartitionId(topic_id, partition))
         return self._me if state is None or state.leader is None else state.leader
 
     def _check_room(self) -> None:
@@ -209,9 +211,9 @@ class Forwarding:
             response: Any = decode_message(SHAPES[api.key].response, head)
         except FlyqError as error:
             told = self._unanswered(request, broker, error)
-            self._services.metrics.forwarded(api.name, told.code)
+            self._context.metrics.forwarded(api.name, told.code)
             return failed(api, message, places, told)
-        self._services.metrics.forwarded(api.name, 0)
+        self._context.metrics.forwarded(api.name, 0)
         return fitting(api, message, places, Answer(response.partitions, (answered,)), broker)
 
     def _unanswered(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
@@ -239,7 +241,7 @@ class Forwarding:
 
     # -- logs ---------------------------------------------------------------------------------------------
 
-    def _route_logs(self, request: Request) -> Result:
+    def _route_logs(self, request: Request) -> ServiceResult:
         """A page is chosen here; what is led elsewhere is described by its leader, which has the newest copy."""
         reply = self._handle(request)
         if reply is None or isinstance(reply, Reply):
@@ -251,7 +253,7 @@ class Forwarding:
         routed = self._route_page(request, await reply)
         return routed if routed is None or isinstance(routed, Reply) else await routed
 
-    def _route_page(self, request: Request, reply: Reply | None) -> Result:
+    def _route_page(self, request: Request, reply: Reply | None) -> ServiceResult:
         if reply is None:
             return None
         rows = cast(m.DescribeLogsResponse, reply.message).partitions
@@ -290,7 +292,7 @@ class Forwarding:
         if payload.readonly:
             payload = memoryview(bytearray(payload))  # a leader stamps offsets in place
         request = Request(forwarded.api, forwarded.version, 0, forwarded.message, payload, forwarded.peer)
-        result = self._handle_received(request)
+        result = self._handle(request)
         if forwarded.number and isinstance(result, asyncio.Future):
             key = (peer, forwarded.number)
             self._waiting[key] = result
@@ -304,7 +306,7 @@ class Forwarding:
         if waiting is not None:
             waiting.cancel()
 
-    async def _answer(self, result: Result, size: int, wait_only: bool) -> tuple[bytes, Sequence[Buffer]]:
+    async def _answer(self, result: ServiceResult, size: int, wait_only: bool) -> tuple[bytes, Sequence[Buffer]]:
         settled: asyncio.Future[Any] | None = None
         try:
             reply = result if result is None or isinstance(result, Reply) else await result

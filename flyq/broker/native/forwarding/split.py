@@ -8,18 +8,17 @@ from __future__ import annotations
 
 from asyncio import Future
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args, get_type_hints
 
 import msgspec
 
+from flyq.broker.services.operations import OPERATIONS, Routing
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
+from flyq.model.errors import FlyqError, NotAvailable
 from flyq.model.messages import core as m
-from flyq.model.messages import log as lm
-from flyq.model.messages.lookup import LookupResponse, LookupResult
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
-from flyq.protocol.codec import error_fields
 
 Pieces = dict[int, list[int]]
 """Broker -> which partitions of the request (their places in the list) are its."""
@@ -32,26 +31,18 @@ class Shape(NamedTuple):
     response: type[Any]
 
 
+def _routed(routing: Routing) -> list[Api]:
+    requests = {operation.request for operation in OPERATIONS.values() if operation.routing is routing}
+    return [api for api in apis.APIS.values() if api.request in requests]
+
+
 SHAPES: Mapping[int, Shape] = {
-    apis.PRODUCE.key: Shape(m.ProduceResult, m.ProduceResponse),
-    apis.FETCH.key: Shape(m.FetchResult, m.FetchResponse),
-    apis.LIST_OFFSETS.key: Shape(m.OffsetResult, m.ListOffsetsResponse),
-    apis.LOOKUP.key: Shape(LookupResult, LookupResponse),
-    apis.DELETE_RECORDS.key: Shape(lm.DeleteRecordsResult, lm.DeleteRecordsResponse),
-    apis.DESCRIBE_LOGS.key: Shape(m.LogInfo, m.DescribeLogsResponse),
+    api.key: Shape(get_args(get_type_hints(api.response)["partitions"])[0], api.response)
+    for api in _routed(Routing.LEADER)
 }
-"""Requests that concern partitions and so have a leader to go to."""
-
-OF_BROKERS = frozenset(
-    api.key
-    for api in (
-        apis.DESCRIBE_PARTITIONS, apis.DESCRIBE_RAFT, apis.DESCRIBE_INDEXES, apis.DESCRIBE_COMPACTION,
-        apis.DESCRIBE_BROKER, apis.DESCRIBE_HISTORY,
-    )
-)  # fmt: skip
-"""Questions that every broker answers for itself; it passes on those about another one (`Request.broker`). They change
-nothing."""
-
+"""APIs that are forwarded to partition leaders."""
+OF_BROKERS = frozenset(api.key for api in _routed(Routing.NAMED_BROKER))
+"""APIs that are forwarded to `Request.broker`."""
 WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
 """Their answers have a payload: `size` bytes a result."""
 
@@ -79,36 +70,6 @@ def cut(message: Any, places: Sequence[int]) -> Any:
     if len(places) == len(partitions):
         return message
     return msgspec.structs.replace(message, partitions=[partitions[at] for at in places])
-
-
-def check_sizes(message: m.ProduceRequest, payload: memoryview) -> None:
-    """Raise `InvalidRequest` when sizes and payload disagree: the cuts would be wrong."""
-    total = sum(partition.size for partition in message.partitions)
-    if total != len(payload):
-        raise InvalidRequest(f"the sizes of the partitions add up to {total} bytes, the payload has {len(payload)}")
-
-
-def cut_payload(message: m.ProduceRequest, payload: memoryview, places: Sequence[int]) -> list[memoryview]:
-    """The batches of the partitions at `places`, without a copy; neighbours stay together. The sizes are checked."""
-    starts = [0]
-    for partition in message.partitions:
-        starts.append(starts[-1] + partition.size)
-    found: list[memoryview] = []
-    at = 0
-    while at < len(places):
-        end = at
-        while end + 1 < len(places) and places[end + 1] == places[end] + 1:
-            end += 1
-        piece = payload[starts[places[at]] : starts[places[end] + 1]]
-        if len(piece):
-            found.append(piece)
-        at = end + 1
-    return found
-
-
-def joined(pieces: Sequence[memoryview]) -> memoryview:
-    """One writable piece; a copy only where there are several."""
-    return pieces[0] if len(pieces) == 1 else memoryview(bytearray().join(pieces))
 
 
 def failed(api: Api, message: Any, places: Sequence[int], error: FlyqError) -> Answer:

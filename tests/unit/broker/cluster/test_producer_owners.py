@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.cluster.producer_owners import OWNERS_LEVEL, check_owner, id_for, number_of
-from flyq.broker.native.handlers.init_producer_id import InitProducerIdHandler
+from flyq.broker.services.producer_ids import InitProducerIdHandler
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.commands.security_commands import SECURITY_LEVEL
 from flyq.metadata.image.image import MetadataImage
@@ -82,9 +82,9 @@ async def test_ids_have_owners_once_every_broker_knows_of_them(
     world: Any, make_request: Callable[..., Request]
 ) -> None:
     """An upgrade, broker by broker: until its end ids are what older brokers understand."""
-    consensus = world.services.consensus = Consensus(OWNERS_LEVEL, SECURITY_LEVEL)
-    world.services.image = lambda: consensus.machine.image
-    handler = InitProducerIdHandler(world.services)
+    consensus = world.cluster.consensus = Consensus(OWNERS_LEVEL, SECURITY_LEVEL)
+    world.configure(image=lambda: consensus.machine.image)
+    handler = InitProducerIdHandler(world.cluster)
 
     async def ask(*identity: int, user: str = "ann") -> tuple[int, int]:
         request = make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity))

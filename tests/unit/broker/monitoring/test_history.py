@@ -8,12 +8,13 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.groups.lag import Lag
 from flyq.broker.monitoring import history as history_module
 from flyq.broker.monitoring.history import KEPT_TREND, History, together
-from flyq.broker.monitoring.recent_events import KEPT, RecentEvents
+from flyq.broker.monitoring.lag import Lag
+from flyq.broker.monitoring.recent_events import ADMIN, KEPT, RecentEvents
 from flyq.broker.monitoring.recent_metrics import Totals, quantile_us, read_totals, sample
-from flyq.broker.services.audited import noted
+from flyq.broker.services.audit import Auditor
+from flyq.broker.services.operations import OPERATIONS
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import ManualClock
 from flyq.metadata.image.image import BrokerState, MetadataImage, PartitionState, TopicState
@@ -21,10 +22,16 @@ from flyq.model.errors import FlyqError, UnknownTopic
 from flyq.model.messages import core as m
 from flyq.model.messages import security as s
 from flyq.model.messages.history import DescribeHistoryRequest, GroupTrend
+from flyq.model.request import ServiceHandler
 from flyq.model.security import Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.telemetry.metrics import Metrics
+
+
+def audited(api: apis.Api, handler: ServiceHandler, events: RecentEvents) -> ServiceHandler:
+    auditor = Auditor(lambda: image({}), lambda event: None, lambda text, who: events.add(ADMIN, text, who=who))
+    return auditor.audited(api.name, OPERATIONS[api.request].audit, handler)
 
 
 def request(api: apis.Api, message: m.Message) -> Request:
@@ -147,7 +154,7 @@ async def test_changes_are_noted_with_who_made_them_and_what_came_of_them() -> N
         assert isinstance(result, Reply)
         return result
 
-    handle = noted(apis.DELETE_TOPICS, handler, events, lambda: image({}))
+    handle = audited(apis.DELETE_TOPICS, handler, events)
     ask = request(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a"]))
     for _ in range(2):
         await handle(ask)  # type: ignore[misc]
@@ -171,7 +178,7 @@ def test_changes_of_users_and_rules_are_noted_without_secrets() -> None:
     ):
         asked = request(api, message)
         asked.peer.principal = "User:admin"
-        noted(api, lambda _: Reply(s.AlterQuotaResponse()), events, lambda: image({}))(asked)
+        audited(api, lambda _: Reply(s.AlterQuotaResponse()), events)(asked)
     assert texts(events) == [
         "alter users create ann",
         "alter tokens delete 0000000000000000 of ann",
@@ -184,8 +191,8 @@ def test_changes_of_users_and_rules_are_noted_without_secrets() -> None:
 def test_what_only_looks_is_not_noted() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     done = Reply(m.TopicsResponse([]))
-    assert noted(apis.METADATA, lambda _: done, events, lambda: image({}))(request(apis.METADATA, m.MetadataRequest()))
-    handle = noted(apis.CREATE_TOPICS, lambda _: done, events, lambda: image({}))
+    assert audited(apis.METADATA, lambda _: done, events)(request(apis.METADATA, m.MetadataRequest()))
+    handle = audited(apis.CREATE_TOPICS, lambda _: done, events)
     handle(request(apis.CREATE_TOPICS, m.CreateTopicsRequest([m.NewTopic("a")], validate_only=True)))
     assert texts(events) == []
 

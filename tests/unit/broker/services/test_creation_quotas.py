@@ -8,16 +8,18 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.creation_quotas import limited
+from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.services.quotas import limited
 from flyq.metadata.commands.commands import MAX_PRODUCER_EPOCH
 from flyq.metadata.image.image import ProducerIds
 from flyq.model.errors import NotAvailable, QuotaExceeded
 from flyq.model.messages import core as m
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
+from flyq.model.request import ServiceRequest
 from flyq.model.security import NO_SECURITY, Quota
 from flyq.protocol import apis
-from flyq.protocol.request import Peer, Reply, Request
+from flyq.protocol.request import Peer, Reply
 from flyq.security.quotas import Quotas
 
 PEER = Peer(remote="10.0.0.1:5", principal="User:ann")
@@ -36,12 +38,14 @@ class Rig:
         self.fails = False
 
     async def ask(self, api: apis.Api, message: m.Message) -> Any:
-        request = Request(api, 1, 1, message, memoryview(b""), PEER)
-        result = limited(api, self.handle, self.quotas, lambda: self.image, lambda: 0.0)(request)
+        request = ServiceRequest(PEER, message)
+        result = limited(OPERATIONS[api.request].quota, self.handle, self.quotas, lambda: self.image, lambda: 0.0)(
+            request
+        )
         assert isinstance(result, Awaitable)
         return await result
 
-    async def handle(self, request: Request) -> Reply:
+    async def handle(self, request: ServiceRequest) -> Reply:
         if self.fails:
             raise NotAvailable
         message: Any = request.message

@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.native.handlers.init_producer_id import InitProducerIdHandler
-from flyq.broker.services.producer_ids import ProducerIds
+from flyq.broker.services.producer_ids import InitProducerIdHandler, ProducerIds
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
@@ -42,19 +41,19 @@ class Consensus:
 
 @pytest.fixture
 def consensus(world: Any) -> Consensus:
-    world.services.consensus = Consensus()
-    return world.services.consensus
+    world.cluster.consensus = Consensus()
+    return world.cluster.consensus
 
 
 async def test_every_id_is_given_once(world: Any, consensus: Consensus) -> None:
-    one, other = ProducerIds(world.services, 8), ProducerIds(world.services, 8)
+    one, other = ProducerIds(world.cluster, 8), ProducerIds(world.cluster, 8)
     taken = await asyncio.gather(*(ids.take() for ids in (one, other) for _ in range(30)))
     assert len(set(taken)) == 60
     assert consensus.index <= 12
 
 
 async def test_the_next_block_is_fetched_early(world: Any, consensus: Consensus) -> None:
-    ids = ProducerIds(world.services, 8)
+    ids = ProducerIds(world.cluster, 8)
     for _ in range(5):
         await ids.take()
     await asyncio.sleep(0)
@@ -69,7 +68,7 @@ async def test_the_next_block_is_fetched_early(world: Any, consensus: Consensus)
 
 
 async def test_a_failed_refill_is_told_and_tried_again(world: Any, consensus: Consensus) -> None:
-    ids = ProducerIds(world.services, 8)
+    ids = ProducerIds(world.cluster, 8)
     consensus.errors = [BrokerBusy("later")]
     found = await asyncio.gather(ids.take(), ids.take(), return_exceptions=True)
     assert [type(one) for one in found] == [BrokerBusy, BrokerBusy]
@@ -77,7 +76,7 @@ async def test_a_failed_refill_is_told_and_tried_again(world: Any, consensus: Co
 
 
 async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus) -> None:
-    ids = ProducerIds(world.services, 8)
+    ids = ProducerIds(world.cluster, 8)
     consensus.errors = [OutcomeUnknown(""), OutcomeUnknown("")]
     assert await ids.take() == 0
     consensus.errors = [OutcomeUnknown("")] * 3
@@ -86,7 +85,7 @@ async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus
 
 
 async def test_the_handler(world: Any, consensus: Consensus, make_request: MakeRequest) -> None:
-    handler = InitProducerIdHandler(world.services)
+    handler = InitProducerIdHandler(world.cluster)
 
     async def ask(*identity: int) -> Any:
         return (await handler(make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity)))).message

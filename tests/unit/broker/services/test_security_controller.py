@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.native.handlers.security import SecurityHandlers
-from flyq.broker.services.security_controller import SecurityController
+from flyq.broker.services.admin.security import SecurityController, SecurityHandlers
 from flyq.metadata.commands.security_commands import SECURITY_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidName, InvalidRequest, UserExists
@@ -21,9 +20,9 @@ ANN = s.UserChange(s.Change.CREATE, "ann")
 
 
 def controller(world: Any, cluster: MetadataCluster) -> SecurityController:
-    world.services.image = lambda: cluster.image
-    world.services.consensus = cluster
-    return SecurityController(world.services)
+    world.configure(image=lambda: cluster.image)
+    world.cluster.consensus = cluster
+    return SecurityController(world.cluster)
 
 
 async def test_a_dry_run_does_not_raise_the_feature_level(world: Any) -> None:
@@ -44,8 +43,8 @@ async def test_a_dry_run_does_not_raise_the_feature_level(world: Any) -> None:
 def ask_access(world: Any, make_request: Any, principal: str) -> s.CheckAccessResponse:
     rule = Acl("User:*", Operation.READ, ResourceKind.TOPIC, "orders")
     view = SecurityView(enabled=True, users={"ann": User("ann")}, acls=(rule,))
-    world.services.image = lambda: MetadataImage("c", security=view)
-    handler = SecurityHandlers(world.services, lambda peer, kind, name: True)
+    world.configure(image=lambda: MetadataImage("c", security=view))
+    handler = SecurityHandlers(world.cluster, lambda peer, kind, name: True)
     message = s.CheckAccessRequest(principal, Operation.READ, ResourceKind.TOPIC, "orders")
     answer = handler.check_access(make_request(apis.CHECK_ACCESS, message)).message
     assert isinstance(answer, s.CheckAccessResponse)

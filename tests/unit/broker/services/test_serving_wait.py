@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services import serving_wait
-from flyq.broker.services.serving_wait import ServingWait
+from flyq.broker.services.admin import serving_wait
+from flyq.broker.services.admin.serving_wait import ServingWait
 from flyq.metadata.commands.commands import (
     BrokerEndpoint,
     Command,

@@ -12,7 +12,6 @@ from flyq.broker.native.forwarding.codec import encode_forwarded
 from flyq.broker.native.forwarding.fetch import READS_PER_LEADER
 from flyq.broker.native.forwarding.forwarder import MOST_FORWARDS, RECEIVED_BYTES, Forwarding
 from flyq.broker.native.pipeline import Pipeline
-from flyq.broker.services.interfaces import Services
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState, TopicState
 from flyq.model.errors import (
@@ -40,6 +39,7 @@ from flyq.protocol.request import Peer, Reply, Request
 from flyq.records.builder import encode_batch
 from flyq.replica.peers.calls import Method
 from flyq.storage.files.log_types import LogDescription
+from tests.support.admin_brokers import make_pipeline
 
 TOPIC = 5
 
@@ -96,12 +96,10 @@ class Cluster:
         self.security = NO_SECURITY
         for broker, world in worlds.items():
             calls = self.calls[broker] = Calls(self, broker)
-            services: Services = world.services
-            services.broker_id = broker
-            services.image = self.image
-            services.peer_calls = calls
+            world.configure(broker_id=broker, image=self.image)
+            world.cluster.peer_calls = calls
             world.partitions.get = world.partitions.local = self.getter(broker)
-            self.pipelines[broker] = Pipeline(services)
+            self.pipelines[broker] = make_pipeline(world.cluster, world.logs)
 
     def image(self) -> MetadataImage:
         states = tuple(
@@ -191,13 +189,13 @@ async def test_a_request_is_forwarded_once_with_its_principal(cluster: Cluster) 
     seen: list[Request] = []
     there = cluster.pipelines[2].forwarding
     assert there is not None
-    handle = there._handle_received
+    handle = there._handle
 
     def note(request: Request) -> Any:
         seen.append(request)
         return handle(request)
 
-    there._handle_received = note
+    there._handle = note
     reply = await cluster.produce(1)
     assert [(r.error, r.base_offset) for r in reply.message.partitions] == [(0, 0)]
     assert cluster.partitions[1].produced == [(batch(b"p1"), -1)]
@@ -229,8 +227,7 @@ async def test_a_smart_client_is_told_where_the_leader_is(cluster: Cluster) -> N
 
 async def test_no_request_is_forwarded_twice(cluster: Cluster) -> None:
     """The broker that was asked sees another leader by now."""
-    leaders = iter([2, 3])
-    cluster.pipelines[1].forwarding._leader_of = lambda *_: next(leaders)  # type: ignore[union-attr,method-assign]
+    cluster.pipelines[1].forwarding._leader_of = lambda *_: 2  # type: ignore[union-attr,method-assign]
     cluster.leaders[1] = 3
     (result,) = (await cluster.produce(1)).message.partitions
     assert (result.error, result.details["leader"]) == (NotLeader.code, 3)

@@ -9,7 +9,7 @@ from flyq.cli.common.output import short_seconds
 from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.offset import CommittedPartition, GroupInfo, MemberInfo
+from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo
 
 NAMES = {5: "orders", 6: "events"}
 

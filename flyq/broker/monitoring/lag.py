@@ -1,0 +1,206 @@
+"""How far groups are behind in the partitions that this broker leads: records, and seconds since the next record to
+read was written. Computed when somebody asks for the metrics: every broker has all committed offsets in its metadata,
+and a leader has the watermarks and the records, so nobody has to be asked. Beside it, the groups that this broker
+coordinates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from typing import NamedTuple, TypeAlias
+
+from flyq.broker.groups.driver import GroupDriver
+from flyq.broker.monitoring.series import Series
+from flyq.broker.services.admin.groups import state_of
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.metadata.image.group_image import GroupState, PartitionKey
+from flyq.model.errors import FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.names import group_text
+from flyq.records.first import first_timestamp
+from flyq.telemetry.exposition import Snapshot
+from flyq.telemetry.metrics import one, reading
+
+MOST_ROWS = 10_000
+"""Rows of one reading; what is beyond is counted only."""
+MOST_READS = 2_000
+"""Records that one reading looks up; the times of further ones are not told this time."""
+MOST_TIMES = 50_000
+"""Times that are remembered: committed offsets that have not moved are not looked up again."""
+MOST_HOLES = 100
+"""Batches without records that a look-up steps over."""
+AT_ONCE = 16
+FRESH_SECONDS = 0.5
+_TURN = 200
+
+
+class Lag(NamedTuple):
+    """Of one group in one partition. `seconds` None: not known."""
+
+    group: bytes
+    topic: str
+    partition: int
+    records: int
+    seconds: float | None
+
+
+Place: TypeAlias = tuple[bytes, str, int]
+"""Group, topic, partition."""
+
+
+class GroupLag:
+    """`refresh`, then `snapshots`. `by_topic`: a group has one series for each topic, not for each partition."""
+
+    def __init__(self, context: LogContext, groups: GroupDriver | None = None, *, by_topic: bool = False) -> None:
+        self._context = context
+        self._groups = groups
+        self._by_topic = by_topic
+        self.rows: list[Lag] = []
+        self.left_out = 0
+        self._times: dict[tuple[PartitionId, int], int] = {}
+        self._lock = asyncio.Lock()
+        self._fresh_until = 0.0
+        self._reads = 0
+
+    async def refresh(self) -> None:
+        """Compute all rows anew. Never raises for a single partition."""
+        async with self._lock:
+            loop = asyncio.get_running_loop()
+            if loop.time() < self._fresh_until:
+                return
+            wanted, self.left_out = await self._wanted(self._copies(led=True))
+            self._reads = MOST_READS
+            rest = iter(wanted)
+            rows: list[Lag] = []
+
+            async def some() -> None:
+                for number, item in enumerate(rest):
+                    if (row := await self._of(*item)) is not None:
+                        rows.append(row)
+                    if number % _TURN == _TURN - 1:
+                        await asyncio.sleep(0)  # what needs no look-up does not wait
+
+            await asyncio.gather(*(some() for _ in range(AT_ONCE)))
+            self.rows = rows
+            self._fresh_until = loop.time() + FRESH_SECONDS
+
+    async def in_sync(self) -> dict[Place, int]:
+        """Records behind in all copies here that are in sync: whoever leads a partition next knows what was before."""
+        found, _ = await self._wanted(self._copies(led=False))
+        return {
+            (group, copy.topic, copy.id.partition): max(0, copy.high_watermark - max(offset, copy.log_start_offset))
+            for group, copy, offset in found
+        }
+
+    async def _wanted(
+        self, copies: Mapping[PartitionKey, ServedPartition]
+    ) -> tuple[list[tuple[bytes, ServedPartition, int]], int]:
+        """What is committed in these, and how much more there is than may be told."""
+        groups = self._context.image().groups
+        found: list[tuple[bytes, ServedPartition, int]] = []
+        more = 0
+        for offsets in groups.partitions if groups is not None and copies else ():
+            for group_id, group in offsets.groups.items():
+                for key, entry in group.offsets.items():
+                    partition = copies.get(key)
+                    if partition is None:
+                        continue
+                    if len(found) < MOST_ROWS:
+                        found.append((group_id, partition, entry.offset))
+                    else:
+                        more += 1
+            await asyncio.sleep(0)  # others may go on between
+        return found, more
+
+    def _copies(self, *, led: bool) -> dict[PartitionKey, ServedPartition]:
+        """Those that this broker leads, or that are in sync here."""
+        image, me = self._context.image(), self._context.broker_id
+        found: dict[PartitionKey, ServedPartition] = {}
+        for partition in self._context.partitions.partitions:
+            state = image.partition(partition.id)
+            if state is not None and (state.leader == me if led else me in state.isr):
+                found[(partition.id.topic_id, partition.id.partition)] = partition
+        return found
+
+    async def _of(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
+        """None: its end is not known; that is not the same as no lag."""
+        try:
+            end = partition.latest_offset()
+        except FlyqError:
+            return None
+        offset = max(offset, partition.log_start_offset)
+        if offset >= end:
+            return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
+        try:
+            written, after = await self._time_at(partition, offset)
+        except FlyqError:  # it moved to another leader, or is damaged: who leads it tells
+            written, after = None, offset
+        if written is None and after >= end:  # compaction has removed all the rest
+            return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
+        seconds = None if written is None else max(0.0, (self._context.wall_ms() - written) / 1000)
+        return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
+
+    async def _time_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
+        """Return the next record's timestamp, or None and the offset up to which there is no record."""
+        known, after = self._times.pop((partition.id, offset), None), offset
+        if known is None:
+            known, after = await self._looked_up(partition, offset)
+        if known is not None:
+            self._times[(partition.id, offset)] = known
+            if len(self._times) > MOST_TIMES:
+                del self._times[next(iter(self._times))]
+        return known, after
+
+    async def _looked_up(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
+        for _ in range(MOST_HOLES):
+            if self._reads <= 0 or offset >= partition.high_watermark:
+                break
+            self._reads -= 1
+            result = partition.read(offset, 1, -1, -1)
+            if isinstance(result, asyncio.Future):
+                result = await result
+            if not len(result.data):
+                break
+            found, offset = first_timestamp(result.data, offset)
+            if found is not None:
+                return found, offset
+        return None, offset
+
+    def snapshots(self) -> Iterable[Snapshot | None]:
+        """Lag as it was at the last `refresh`; members as they are."""
+        lag = Series("flyq_consumer_group_lag", self._by_topic)
+        seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
+        for number, row in enumerate(self.rows):
+            labels = _labels(row)
+            lag.add(labels, row.records)
+            if row.seconds is not None:
+                seconds.add(labels, row.seconds)
+            if number % _TURN == _TURN - 1:
+                yield None
+        yield lag.snapshot()
+        yield seconds.snapshot()
+        yield one("flyq_consumer_group_lag_left_out", self.left_out)
+        yield from self._coordinated()
+
+    def _coordinated(self) -> Iterator[Snapshot | None]:
+        """The first `MOST_ROWS` groups of which this broker is the coordinator."""
+        groups, shell = self._context.image().groups, self._groups
+        found: list[tuple[bytes, GroupState]] = []
+        for partition in groups.partitions if groups is not None else ():
+            if partition.coordinator == self._context.broker_id:
+                found += islice(partition.groups.items(), MOST_ROWS - len(found))
+                yield None
+        names = [(group_text(group_id),) for group_id, _ in found]
+        states = [(*name, state_of(group)) for name, (_, group) in zip(names, found, strict=True)]
+        yield reading("flyq_consumer_group_state", [(labels, 1) for labels in states])
+        members = [(name, len(group.members)) for name, (_, group) in zip(names, found, strict=True)]
+        yield reading("flyq_consumer_group_members", members)
+        rebalances = shell.coordinator.rebalances if shell is not None else {}
+        counts = [(name, rebalances.get(group_id, 0)) for name, (group_id, _) in zip(names, found, strict=True)]
+        yield reading("flyq_consumer_group_rebalances_total", counts)
+
+
+def _labels(row: Lag) -> tuple[str, ...]:
+    return group_text(row.group), row.topic, str(row.partition)

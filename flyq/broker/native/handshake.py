@@ -1,0 +1,88 @@
+"""api_versions (0): what this broker speaks and who it is; the first request of every connection.
+
+authenticate (39): a login by password, two requests of a connection.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple, cast
+
+from flyq.broker.services.context import ClusterContext
+from flyq.model.errors import AuthenticationFailed
+from flyq.model.limits import MAX_METADATA, MAX_PAYLOAD
+from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
+from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse
+from flyq.protocol.apis import api_ranges
+from flyq.protocol.request import Peer, Reply, Request
+from flyq.security.authn.logins import Logins
+from flyq.security.authn.scram import ChannelBinding, ScramServer
+from flyq.version import __version__
+
+
+class ApiVersionsHandler:
+    """Answers at once."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._reply = Reply(
+            ApiVersionsResponse(
+                apis=api_ranges(),
+                broker_version=__version__,
+                cluster_id=context.cluster_id,
+                broker_id=context.broker_id,
+                max_metadata=MAX_METADATA,
+                max_payload=MAX_PAYLOAD,
+            )
+        )
+
+    def __call__(self, request: Request) -> Reply:
+        """Remembers the caller's name for logs and metrics, and whether it goes to leaders itself."""
+        message = cast(ApiVersionsRequest, request.message)
+        request.peer.client_id = message.client_id
+        request.peer.forward = message.forward
+        return self._reply
+
+
+class _Login(NamedTuple):
+    mechanism: str
+    server: ScramServer
+
+
+class AuthenticateHandler:
+    """Answers at once: the slow part of SCRAM is the client's. The connection is closed after a failure, by `net`."""
+
+    def __init__(self, logins: Logins) -> None:
+        self._logins = logins
+
+    def __call__(self, request: Request) -> Reply:
+        """Raises `AuthenticationFailed`, `BrokerBusy`."""
+        message, peer = cast(AuthenticateRequest, request.message), request.peer
+        login, peer.login = cast("_Login | None", peer.login), None
+        if login is None:
+            return self._begin(peer, message)
+        self._logins.check_pause(peer.remote, login.server.user)  # of many begun at once most would be free guesses
+        try:
+            if message.mechanism != login.mechanism:
+                raise AuthenticationFailed(f"the login began as {login.mechanism} and goes on as {message.mechanism}")
+            answer = login.server.final(message.data)
+            session = self._logins.by_password(peer.remote, login.server.user, login.server.shown)
+            if peer.session is not None and peer.session.principal != session.principal:
+                raise AuthenticationFailed(f"this connection is {peer.session.principal}'s; make another one")
+        except AuthenticationFailed:
+            self._logins.failed(peer.remote, login.server.user)
+            raise
+        peer.enter(session)
+        return Reply(AuthenticateResponse(answer, session.principal, self._logins.session_ms))
+
+    def _begin(self, peer: Peer, message: AuthenticateRequest) -> Reply:
+        binding = None if peer.binding is None else ChannelBinding(*peer.binding)
+        bound = message.data.startswith(b"p=")
+        if message.mechanism not in (SCRAM, SCRAM_PLUS) or bound is not (message.mechanism == SCRAM_PLUS):
+            offered = SCRAM if binding is None else f"{SCRAM_PLUS}, {SCRAM}"
+            raise AuthenticationFailed(
+                f"{message.mechanism[:50]!r} is not a login that can begin so; offered: {offered}"
+            )
+        server = self._logins.server(binding)
+        answer = server.first(message.data)
+        self._logins.check_pause(peer.remote, server.user)
+        peer.login = _Login(message.mechanism, server)
+        return Reply(AuthenticateResponse(answer))

@@ -1,0 +1,126 @@
+"""What guards a broker beside its rules: logins, quotas, the audit log, processes for foreign validators."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.settings import BrokerSettings
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.host.clock import Clock
+from flyq.host.filesystem import FileSystem
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
+from flyq.model.security import SecurityView
+from flyq.net.registry import ConnectionRegistry
+from flyq.security.audit.files import AuditLog
+from flyq.security.audit.log import CHANGE, DAMAGE, DENIED, LOGIN, Event
+from flyq.security.authn.logins import Logins
+from flyq.security.quotas import Quotas
+from flyq.security.validation.isolation import Isolation
+from flyq.version import __version__
+
+_LOOK_SECONDS = 10.0
+_WAYS = {"ok": "by password", "token": "by token", "certificate": "by certificate"}
+
+
+class SecurityServices:
+    """`start` once the data folder is the broker's, `stop` before it is given free."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        clock: Clock,
+        settings: BrokerSettings,
+        metrics: BrokerMetrics,
+        view: Callable[[], SecurityView],
+        starting: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """`view`: what the cluster holds now; while the broker is `starting` that may be less than it should."""
+        self.logins = Logins(
+            view,
+            clock.wall_ms,
+            clock.monotonic,
+            rules=settings.principals,
+            session_ms=settings.session_ms,
+            told=self._login,
+            starting=starting,
+            private=settings.reachable or bool(settings.first_user),
+        )
+        self.isolation = Isolation(settings.validation)
+        self.quotas = Quotas()
+        self._fs = fs
+        self._clock = clock
+        self._settings = settings
+        self._metrics = metrics
+        self._registry: ConnectionRegistry | None = None
+        self._audit: AuditLog | None = None
+        self._facts: Callable[[], HealthFacts] = HealthFacts
+        self._known: set[str] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(
+        self, registry: ConnectionRegistry, control_plane: ControlPlane, facts: Callable[[], HealthFacts]
+    ) -> None:
+        """`facts`: what damage is read from."""
+        self._registry = registry
+        self._facts = facts
+        self.quotas.told = registry.throttled
+        settings = self._settings
+        self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
+        self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")
+        self._use(control_plane.machine.image)
+        control_plane.tell(self._changed)
+        self._look()
+
+    async def stop(self) -> None:
+        """Returns when all is written."""
+        if self._timer is not None:
+            self._timer.cancel()
+        audit, self._audit = self._audit, None
+        await asyncio.to_thread(self.isolation.close)
+        if audit is not None:
+            await asyncio.to_thread(audit.stop)
+
+    # -- what they are told -------------------------------------------------------------------------------
+
+    def _login(self, outcome: str, remote: str, name: str) -> None:
+        """See `Logins`."""
+        if outcome == "metrics":
+            self.audit(Event(DENIED, name, remote, "metrics", "they are for who may describe the cluster"))
+            return
+        if outcome in ("ok", "refused", "paused"):
+            self._metrics.login(outcome, remote, name)
+        failed = outcome not in _WAYS
+        self.audit(Event(LOGIN, name, remote, _WAYS.get(outcome, ""), outcome if failed else ""))
+
+    def admitted(self, name: str) -> None:
+        """The cluster has got its first user; empty = it had one."""
+        if name:
+            self.audit(Event(CHANGE, about=f"cluster init: create user {name}, who may do everything"))
+
+    def audit(self, event: Event) -> None:
+        """Append an event to the audit log."""
+        if self._audit is not None:
+            self._audit.note(event)
+
+    def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        if after.security is not before.security:
+            self._use(after)
+
+    def _use(self, image: MetadataImage) -> None:
+        """While there is no quota, connections do not even look for one."""
+        assert self._registry is not None
+        self.quotas.use(image.security.quotas)
+        self._registry.meter = self.quotas if self.quotas.is_set else None
+
+    def _look(self) -> None:
+        """Damage is found by readers, by recovery and by others: it is told once, wherever it was met."""
+        facts = self._facts()
+        found = {*facts.damaged, *(f"{partition} is not served: {why}" for partition, why in facts.offline.items())}
+        for text in sorted(found - self._known):
+            self.audit(Event(DAMAGE, about=text))
+        self._known = found
+        self._timer = asyncio.get_running_loop().call_later(_LOOK_SECONDS, self._look)

@@ -1,0 +1,174 @@
+"""describe_cluster (12), describe_raft (18), transfer_raft (19).
+
+describe_configs (16), alter_configs (17): cluster-wide values of topic configurations.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import NamedTuple, cast
+
+from flyq.broker.cluster.raft_view import RaftView, SingleRaft
+from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.metadata import brokers
+from flyq.metadata.image.image import BrokerState, MetadataImage
+from flyq.model.messages.cluster import (
+    AlterConfigsRequest,
+    AlterConfigsResponse,
+    BrokerDescription,
+    DescribeClusterResponse,
+    DescribeConfigsResponse,
+    EndpointInfo,
+    TransferRaftRequest,
+    TransferRaftResponse,
+)
+from flyq.model.messages.core import BrokerInfo, ConfigValue
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.topic_config import describe_config
+
+
+class _Counts(NamedTuple):
+    """Of one image: partitions by broker, and by what is wrong."""
+
+    leads: Counter[int]
+    replicas: Counter[int]
+    in_sync: Counter[int]
+    leaderless: int
+    under_min_isr: int
+    under_replicated: int
+
+
+class DescribeClusterHandler:
+    """Answers at once, from the image; the counts of an image are made once."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._counted: tuple[MetadataImage, _Counts] | None = None
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises nothing."""
+        context = self._context
+        image = context.image()
+        counts = self._counts(image)
+        addresses = brokers(context, image, request.peer)
+        return Reply(
+            DescribeClusterResponse(
+                cluster_id=context.cluster_id,
+                index=image.index,
+                controller=context.consensus.leader(),
+                brokers=[_describe(at, image.brokers.get(at.broker_id), counts) for at in sorted(addresses, key=_id)],
+                feature_level=image.feature_level,
+                topics=len(image.topics_by_id),
+                partitions=image.partition_count,
+                leaderless=counts.leaderless,
+                under_min_isr=counts.under_min_isr,
+                under_replicated=counts.under_replicated,
+            )
+        )
+
+    def _counts(self, image: MetadataImage) -> _Counts:
+        if self._counted is None or self._counted[0] is not image:
+            self._counted = image, _count(image)
+        return self._counted[1]
+
+
+def _id(broker: BrokerInfo) -> int:
+    return broker.broker_id
+
+
+def _count(image: MetadataImage) -> _Counts:
+    leads: Counter[int] = Counter()
+    replicas: Counter[int] = Counter()
+    in_sync: Counter[int] = Counter()
+    leaderless = under_min_isr = under_replicated = 0
+    for topic in image.topics_by_id.values():
+        min_insync = image.min_insync(topic)
+        for state in topic.partitions:
+            replicas.update(state.replicas)
+            in_sync.update(state.isr)
+            if state.leader is None:
+                leaderless += 1
+            else:
+                leads[state.leader] += 1
+            under_min_isr += len(state.isr) < min_insync
+            under_replicated += len(state.isr) < len(state.replicas)
+    return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated)
+
+
+def _describe(at: BrokerInfo, state: BrokerState | None, counts: _Counts) -> BrokerDescription:
+    endpoints = state.endpoints if state is not None else {}
+    return BrokerDescription(
+        broker_id=at.broker_id,
+        host=at.host,
+        port=at.port,
+        rack=at.rack,
+        fenced=state is not None and state.fenced,
+        incarnation=state.incarnation if state is not None else 0,
+        level=state.level if state is not None else 1,
+        endpoints={name: EndpointInfo(where.host, where.port) for name, where in endpoints.items()},
+        leads=counts.leads[at.broker_id],
+        replicas=counts.replicas[at.broker_id],
+        in_sync=counts.in_sync[at.broker_id],
+    )
+
+
+def raft_of(context: ClusterContext) -> RaftView:
+    """The broker's view of Raft."""
+    return context.raft if context.raft is not None else SingleRaft(context.consensus)
+
+
+class DescribeRaftHandler:
+    """Answers at once."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._raft = raft_of(context)
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises `NotReady`."""
+        return Reply(self._raft.describe())
+
+
+class TransferRaftHandler:
+    """A coroutine: it waits for the election."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._raft = raft_of(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises as `RaftView.transfer`."""
+        message = cast(TransferRaftRequest, request.message)
+        before = self._context.broker_id
+        heir = self._raft.heir(message.target)
+        if not message.validate_only:
+            heir = await self._raft.transfer(message.target, message.timeout_ms / 1000)
+        return Reply(TransferRaftResponse(before, heir))
+
+
+class DescribeConfigsHandler:
+    """Answers at once, from the image and this broker's configuration file."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises nothing."""
+        effective = describe_config(broker=self._context.topic_defaults, cluster=self._context.image().configs)
+        return Reply(
+            DescribeConfigsResponse({key: ConfigValue(value, origin) for key, (value, origin) in effective.items()})
+        )
+
+
+class AlterConfigsHandler:
+    """A coroutine: answers when the change is in effect here."""
+
+    def __init__(self, controller: ClusterController) -> None:
+        self._controller = controller
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises as `ClusterController.alter_configs`."""
+        message = cast(AlterConfigsRequest, request.message)
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        return Reply(AlterConfigsResponse(await self._controller.alter_configs(message, deadline)))

@@ -1,0 +1,176 @@
+"""What operators change in a cluster: leaders (M8), partitions that lost every complete replica (M5), cluster-wide
+configurations (M5). As `controller` does for topics: checked here, decided where the command is applied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from typing import Any
+
+from flyq.broker.groups.offsets_topic import name_of_id
+from flyq.broker.services.admin.topics import check_strategies
+from flyq.broker.services.context import ClusterContext, Partitions
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import AlterClusterConfigs, ElectPreferred, LedPartition, UncleanRecover
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.model.config_input import normalize_config
+from flyq.model.errors import (
+    FencedLeaderEpoch,
+    FlyqError,
+    InternalTopic,
+    InvalidConfig,
+    InvalidRequest,
+    NotEnoughReplicas,
+    UnknownBroker,
+    UnknownPartition,
+    UnknownTopicId,
+)
+from flyq.model.ids import PartitionId
+from flyq.model.messages.cluster import (
+    AlterConfigsRequest,
+    Election,
+    ElectionResult,
+    RecoverPartitionRequest,
+)
+from flyq.model.messages.core import error_fields
+
+audit = logging.getLogger("flyq.audit")
+
+
+class ClusterController:
+    """All methods raise `FlyqError`; a returned change is in effect on this broker."""
+
+    def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
+        self._context = context
+        self._partitions = partitions
+        self._proposer = Proposer(context)
+
+    # -- leaders ------------------------------------------------------------------------------------------
+
+    async def elect(
+        self, wanted: Sequence[Election], timeout_ms: int, *, dry_run: bool = False
+    ) -> list[ElectionResult]:
+        """M8 for each partition: its first replica leads again. One result each, in order."""
+        image = self._context.image()
+        results: list[ElectionResult] = []
+        moves: dict[int, LedPartition] = {}
+        for at, election in enumerate(wanted):
+            try:
+                state = elect_check(image, election)
+            except FlyqError as error:
+                results.append(_result(election, **error_fields(error)))
+                continue
+            results.append(_result(election, leader=state.leader, leader_epoch=state.leader_epoch))
+            if state.leader != state.replicas[0]:
+                moves[at] = LedPartition(election.topic_id, election.partition, state.leader_epoch)
+                results[at].changed = dry_run
+        if dry_run or not moves:
+            return results
+        changed = (await self._proposer.propose(ElectPreferred(list(moves.values())), timeout_ms))["changed"]
+        for at, done in zip(moves, changed, strict=True):
+            results[at] = self._elected(wanted[at], done)
+        return results
+
+    def _elected(self, election: Election, changed: bool) -> ElectionResult:
+        state = self._context.image().partition(PartitionId(election.topic_id, election.partition))
+        if state is None:
+            return _result(election, **error_fields(UnknownTopicId("the topic was deleted meanwhile")))
+        first = state.replicas[0]
+        if not changed and state.leader != first:
+            error = NotEnoughReplicas(f"the partition changed meanwhile and broker {first} does not lead it; try again")
+            return _result(election, **error_fields(error))
+        return _result(election, leader=state.leader, leader_epoch=state.leader_epoch, changed=changed)
+
+    # -- recovery -----------------------------------------------------------------------------------------
+
+    async def recover(self, wanted: RecoverPartitionRequest, operator: str) -> int:
+        """M5: `wanted.broker_id` leads with what it has; returns the new leader epoch. Audited here and by being a
+        command in Raft's log. Raises `MetadataConflict` when anything is not as it was looked at."""
+        image = self._context.image()
+        partition_id = PartitionId(wanted.topic_id, wanted.partition)
+        if image.partition(partition_id) is None:
+            raise _unknown(image, partition_id)
+        if wanted.broker_id not in image.brokers:
+            raise UnknownBroker(f"there is no broker {wanted.broker_id}")
+        reason = wanted.reason.strip()
+        if not reason:
+            raise InvalidRequest("an unclean recovery needs a reason: it is kept for the audit")
+        command = UncleanRecover(
+            topic_id=wanted.topic_id,
+            partition=wanted.partition,
+            leader_epoch=wanted.leader_epoch,
+            partition_epoch=wanted.partition_epoch,
+            broker_id=wanted.broker_id,
+            incarnation=wanted.incarnation,
+            operator=operator[:200],
+            reason=reason,
+        )
+        told: dict[str, Any] = self._proposer.try_out(command)
+        if not wanted.validate_only:
+            told = await self._audited(image, command, wanted.timeout_ms)
+        return int(told["leader_epoch"])
+
+    async def _audited(self, image: MetadataImage, command: UncleanRecover, timeout_ms: int) -> dict[str, Any]:
+        name = f"{image.topics_by_id[command.topic_id].name}-{command.partition}"
+        what = "unclean recovery of %s (topic id %d) on broker %d by %r, reason %r"
+        facts = (name, command.topic_id, command.broker_id, command.operator, command.reason)
+        try:
+            told = await self._proposer.propose(command, timeout_ms)
+        except FlyqError as error:
+            audit.warning(what + ": not confirmed: %s", *facts, error.message)
+            raise
+        audit.warning(what + ": done, leader epoch %d", *facts, told["leader_epoch"])
+        return told
+
+    # -- configurations -----------------------------------------------------------------------------------
+
+    async def alter_configs(self, wanted: AlterConfigsRequest, deadline: float) -> dict[str, str]:
+        """Cluster-wide values; returns all that are set then. A changed min.insync.replicas settles every partition
+        that it concerns in the same command (M5)."""
+        configs = normalize_config(wanted.set_configs)
+        check_strategies(configs)
+        if not wanted.set_configs and not wanted.remove_configs:
+            raise InvalidConfig("nothing is to be changed cluster-wide")
+        command = AlterClusterConfigs(configs, list(wanted.remove_configs), wanted.expected)
+        told: dict[str, Any] = self._proposer.try_out(command)
+        if not wanted.validate_only:
+            told = await self._proposer.propose(command, wanted.timeout_ms)
+            left = max(0.0, deadline - asyncio.get_running_loop().time())
+            await self._partitions.wait_applied(left)
+        return dict(told["configs"])
+
+
+def elect_check(image: MetadataImage, election: Election) -> PartitionState:
+    """The partition, whose first replica leads or could (M8). Raises `UnknownTopicId`, `UnknownPartition`,
+    `FencedLeaderEpoch`, `NotEnoughReplicas`."""
+    partition_id = PartitionId(election.topic_id, election.partition)
+    state = image.partition(partition_id)
+    if state is None:
+        raise _unknown(image, partition_id)
+    if election.leader_epoch >= 0 and election.leader_epoch != state.leader_epoch:
+        raise FencedLeaderEpoch(
+            f"the partition is at leader epoch {state.leader_epoch}, not {election.leader_epoch}: it changed meanwhile"
+        )
+    first = state.replicas[0]
+    if state.leader != first and (first in image.fenced or first not in state.isr):
+        why = "is fenced" if first in image.fenced else "is not in sync"
+        raise NotEnoughReplicas(f"broker {first}, the first replica, cannot lead now: it {why}")
+    return state
+
+
+def _unknown(image: MetadataImage, partition_id: PartitionId) -> FlyqError:
+    topic = image.topic_by_id(partition_id.topic_id)
+    if name_of_id(image, partition_id.topic_id) == OFFSETS_TOPIC:
+        return InternalTopic(f"topic {OFFSETS_TOPIC} is FlyQ's own: its leaders are the coordinators of groups")
+    if topic is None:
+        return UnknownTopicId(f"there is no topic of id {partition_id.topic_id}")
+    return UnknownPartition(
+        f"{topic.name} has {len(topic.partitions)} partitions, none of number {partition_id.partition}"
+    )
+
+
+def _result(election: Election, **fields: Any) -> ElectionResult:
+    return ElectionResult(topic_id=election.topic_id, partition=election.partition, **fields)

@@ -1,0 +1,222 @@
+"""describe_compaction (32), run_compaction (33): of this broker's own copies."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import cast
+
+from flyq.broker.groups.offsets_topic import name_of_id
+from flyq.broker.services.context import LogContext
+from flyq.broker.services.metadata import known_topic
+from flyq.broker.services.partition_errors import refusal
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, InternalTopic, InvalidConfig, InvalidRequest, NotReady
+from flyq.model.ids import PartitionId
+from flyq.model.messages.cluster import Position
+from flyq.model.messages.compaction import (
+    CompactionAccepted,
+    CompactionInfo,
+    CompactionPass,
+    DescribeCompactionRequest,
+    DescribeCompactionResponse,
+    HeldBack,
+    RunCompactionRequest,
+    RunCompactionResponse,
+)
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.units import format_size
+from flyq.replica.maintenance.compaction_history import LogHistory
+from flyq.replica.maintenance.compactor import Compactor
+from flyq.replica.partition import Partition
+from flyq.storage.compaction.backlog import NOT_COMPACTED, CompactionBacklog, verdict
+from flyq.storage.compaction.cleaner import PassReport
+
+PAGE_PARTITIONS = 500
+"""Half a kilobyte each; a look at a log costs some microseconds in a worker."""
+RUNNING, QUEUED, FAILED = "running", "queued", "failed"
+_TEXT = 1_000
+
+
+class DescribeCompactionHandler:
+    """A coroutine: logs are looked at in a worker."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """In the order of topic names and partition numbers, or as asked. Raises what is wrong with a named topic."""
+        message = cast(DescribeCompactionRequest, request.message)
+        context, image = self._context, self._context.image()
+        page: Position | None = None
+        if message.partitions is not None:
+            wanted = [PartitionId(ref.topic_id, ref.partition) for ref in message.partitions]
+        else:
+            entries = _select(image, message, context.broker_id)
+            if message.compacted_only:
+                entries = [entry for entry in entries if _is_compacted(context, entry[2])]
+            after = _position(message.after)
+            start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
+            some = entries[start : start + PAGE_PARTITIONS]
+            wanted = [partition_id for *_, partition_id in some]
+            if start + len(some) < len(entries):
+                page = [some[-1][0], some[-1][1]]
+        infos = await self._describe(image, wanted)
+        limit = context.compactor.settings.bytes_per_second if context.compactor is not None else 0
+        return Reply(DescribeCompactionResponse(infos, page, limit))
+
+    async def _describe(self, image: MetadataImage, wanted: Sequence[PartitionId]) -> list[CompactionInfo]:
+        found = [_find(self._context, partition_id) for partition_id in wanted]
+        compactor = self._context.compactor
+        logs = [one for one in found if isinstance(one, Partition)]
+        looks = dict(zip(map(id, logs), await compactor.outlooks(logs), strict=True)) if compactor is not None else {}
+        infos = []
+        for partition_id, one in zip(wanted, found, strict=True):
+            seen = looks.get(id(one)) if isinstance(one, Partition) else one
+            info = CompactionInfo(
+                topic_id=partition_id.topic_id,
+                partition=partition_id.partition,
+                topic=name_of_id(image, partition_id.topic_id) or "",
+            )
+            if isinstance(one, Partition) and isinstance(seen, CompactionBacklog) and compactor is not None:
+                _fill(info, one, seen, compactor)
+            elif isinstance(seen, InternalTopic):
+                info.state, info.reason = NOT_COMPACTED, seen.message
+            else:
+                error = seen if isinstance(seen, FlyqError) else NotReady()
+                for name, value in refusal(self._context, partition_id, error).items():
+                    setattr(info, name, value)
+            infos.append(info)
+        return infos
+
+
+def _find(context: LogContext, partition_id: PartitionId) -> Partition | FlyqError:
+    try:
+        found = context.partitions.local(partition_id)
+    except FlyqError as error:
+        return error
+    if isinstance(found, Partition):
+        return found
+    return InternalTopic(f"topic {found.topic} is FlyQ's own: its writer keeps it small")
+
+
+def _is_compacted(context: LogContext, partition_id: PartitionId) -> bool:
+    found = _find(context, partition_id)
+    return found.config.compacts if isinstance(found, Partition) else not isinstance(found, InternalTopic)
+
+
+def _select(
+    image: MetadataImage, message: DescribeCompactionRequest, broker_id: int
+) -> list[tuple[str, int, PartitionId]]:
+    """(name, number, partition) of what has a copy here, sorted."""
+    found = []
+    for name in image.topics if message.topics is None else sorted(set(message.topics)):
+        topic = known_topic(image, name)
+        found += [(name, p.partition, p.id) for p in topic.partitions if broker_id in p.replicas]
+    return found
+
+
+def _position(after: Position | None) -> tuple[str, int] | None:
+    if after is None:
+        return None
+    name, number = after
+    if not isinstance(name, str) or not isinstance(number, int):
+        raise InvalidRequest("`after` is [topic name, partition number], as the answer before gave it")
+    return name, number
+
+
+def _fill(info: CompactionInfo, partition: Partition, look: CompactionBacklog, compactor: Compactor) -> None:
+    config, history = partition.config, compactor.history.of(partition.id)
+    info.state, info.reason = _state(partition, look, compactor, history)
+    info.policy, info.strategy = config.cleanup_policy, config.compaction_strategy
+    info.size, info.clean_bytes, info.dirty_bytes = look.size, look.clean, look.dirty
+    info.cleanable_bytes, info.pass_bytes, info.pass_segments = look.cleanable, look.reach, look.segments
+    info.dirty_ratio, info.min_dirty_ratio = round(look.ratio, 4), config.min_cleanable_dirty_ratio
+    info.compacted_to, info.tombstones_due = look.compacted_to, look.tombstones_due
+    info.held = [HeldBack(*held) for held in look.held]
+    running = compactor.running
+    if running is not None and running.partition_id == partition.id:
+        info.running = _pass(running.report, 0, compactor.seconds_since(running.began))
+    if history.last is not None:
+        info.last = _pass(history.last.report, history.last.ended_ms, history.last.seconds)
+    info.attempts, info.passes, info.failures = history.ended, history.passes, history.failures
+    info.failure, info.failed_ms = history.failed[:_TEXT], history.failed_ms
+    info.reclaimed_bytes, info.reclaimed_records = history.reclaimed_bytes, history.reclaimed_records
+
+
+def _pass(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
+    return CompactionPass(
+        ended_ms=ended_ms,
+        took_ms=round(seconds * 1000),
+        read_bytes=report.read_bytes,
+        written_bytes=report.written_bytes,
+        size_before=report.size_before,
+        size_after=report.size_after,
+        records_before=report.records_before,
+        records_after=report.records_after,
+        segments_before=report.segments_before,
+        segments_after=report.segments_after,
+        keys=report.keys,
+    )
+
+
+def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, history: LogHistory) -> tuple[str, str]:
+    """What the compactor does with the log comes before what the log itself says."""
+    running, limit = compactor.running, compactor.settings.bytes_per_second
+    bound = f"bandwidth: passes may read and write {format_size(limit)} a second" if limit else ""
+    slow = bound if limit and compactor.bandwidth_is_used_up() else ""
+    if running is not None and running.partition_id == partition.id:
+        return RUNNING, slow or "a pass is under way"
+    if compactor.is_queued(partition.id):
+        return QUEUED, "one pass runs at a time" + (f"; {slow}" if slow else "")
+    retry = compactor.retry_seconds(partition.id)
+    if retry > 0 and partition.config.compacts:
+        return FAILED, f"{history.failed[:_TEXT]}; tried again in {retry:.0f} s"
+    return verdict(look, partition.config)
+
+
+class RunCompactionHandler:
+    """A coroutine: logs are looked at in a worker. Nobody waits for the passes."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """One result per partition, in order."""
+        message = cast(RunCompactionRequest, request.message)
+        results = []
+        found = [_find(self._context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
+        compactor = self._context.compactor
+        logs = [one for one in found if isinstance(one, Partition)]
+        looks = iter(await compactor.outlooks(logs) if compactor is not None else [])
+        for ref, one in zip(message.partitions, found, strict=True):
+            result = CompactionAccepted(topic_id=ref.topic_id, partition=ref.partition)
+            try:
+                if not isinstance(one, Partition) or compactor is None:
+                    raise one if isinstance(one, FlyqError) else NotReady()
+                _accept(result, one, next(looks), compactor, dry_run=message.validate_only)
+            except FlyqError as error:
+                for name, value in refusal(self._context, PartitionId(ref.topic_id, ref.partition), error).items():
+                    setattr(result, name, value)
+            results.append(result)
+        return Reply(RunCompactionResponse(results))
+
+
+def _accept(
+    result: CompactionAccepted,
+    partition: Partition,
+    look: CompactionBacklog | FlyqError,
+    compactor: Compactor,
+    *,
+    dry_run: bool,
+) -> None:
+    """Raises why the log cannot be compacted."""
+    if isinstance(look, FlyqError):
+        raise look
+    config = partition.config
+    if not config.compacts:
+        raise InvalidConfig(f"topic {partition.topic} is not compacted: its cleanup.policy is {config.cleanup_policy}")
+    result.state, result.reason = _state(partition, look, compactor, compactor.history.of(partition.id))
+    result.cleanable_bytes, result.pass_bytes, result.pass_segments = look.cleanable, look.reach, look.segments
+    if look.may_run:
+        result.attempt = compactor.history.of(partition.id).ended + 1 if dry_run else compactor.run(partition)

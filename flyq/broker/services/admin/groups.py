@@ -1,0 +1,206 @@
+"""list_groups (24), describe_groups (25), delete_groups (26), reset_offsets (28), alter_group (29): on any broker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import islice
+from typing import cast
+
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.groups import GroupDirectory, committed
+from flyq.broker.services.proposer import Proposer
+from flyq.groups.assignors import ASSIGNORS
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
+from flyq.metadata.image.group_configs import ASSIGNOR
+from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetsPartition
+from flyq.model.config_input import normalize_group_config
+from flyq.model.errors import FlyqError, UnknownGroup
+from flyq.model.messages.core import error_fields
+from flyq.model.messages.offset import (
+    AlterGroupRequest,
+    DeleteGroupsRequest,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    GroupInfo,
+    GroupListing,
+    GroupResult,
+    GroupResults,
+    ListGroupsRequest,
+    ListGroupsResponse,
+    MemberInfo,
+    ResetOffsetsRequest,
+)
+from flyq.model.names import group_text
+from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.model.security import ResourceKind, resource_name
+
+PAGE_GROUPS = 1_000
+SHOWN_OFFSETS = 20_000
+"""Members' partitions and committed offsets of one answer; beyond it the groups that follow are refused."""
+
+
+def state_of(group: GroupState) -> str:
+    """`stable`, `rebalancing` (a member has nothing yet though others have, or has left for a while), or `empty`."""
+    if not len(group.members):
+        return "empty"
+    waiting = any(member.away or not member.assigned for member in group.members.values())
+    return "rebalancing" if waiting and not len(group.owners) else "stable"
+
+
+class ListGroupsHandler:
+    """Answers at once, from the image. `sees`: may who asks know of the group?"""
+
+    def __init__(self, context: ClusterContext, sees: Callable[[Peer, ResourceKind, str], bool]) -> None:
+        self._context = context
+        self._sees = sees
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """A page, in the order of ids."""
+        message = cast(ListGroupsRequest, request.message)
+        groups = self._context.image().groups
+        if groups is None:
+            return Reply(ListGroupsResponse())
+        ids = sorted(g for partition in groups.partitions for g in partition.groups if g > message.after)
+        visible = (g for g in ids if self._sees(request.peer, ResourceKind.GROUP, resource_name(g)))
+        seen = list(islice(visible, PAGE_GROUPS + 1))
+        page = [_listing(groups, group_id) for group_id in seen[:PAGE_GROUPS]]
+        return Reply(ListGroupsResponse(page, len(seen) > PAGE_GROUPS))
+
+
+def _listing(groups: GroupsImage, group_id: bytes) -> GroupListing:
+    partition = groups.partition_of(group_id)
+    group = partition.groups[group_id]
+    coordinator = -1 if partition.coordinator is None else partition.coordinator
+    return GroupListing(group_id, state_of(group), len(group.members), len(group.offsets), coordinator)
+
+
+class DescribeGroupsHandler:
+    """A coroutine: behind a barrier, so that what somebody was just told is seen."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """One description, or error, a group."""
+        message = cast(DescribeGroupsRequest, request.message)
+        await self._context.consensus.barrier()
+        groups, left = self._context.image().groups, SHOWN_OFFSETS
+        found = []
+        for group_id in message.groups:
+            group = groups.group(group_id) if groups is not None else None
+            if groups is None or group is None:
+                found.append(GroupInfo(group=group_id, **error_fields(_unknown(group_id))))
+                continue
+            found.append(_described(groups.partition_of(group_id), group_id, group))
+            left -= len(group.offsets) + len(group.owners)
+            if left < 0:
+                break
+        return Reply(DescribeGroupsResponse(found))
+
+
+def _unknown(group_id: bytes) -> UnknownGroup:
+    return UnknownGroup(f"there is no group {group_text(group_id):.300}: it has neither members nor committed offsets")
+
+
+def _described(partition: OffsetsPartition, group_id: bytes, group: GroupState) -> GroupInfo:
+    members = [
+        MemberInfo(
+            member.member_id,
+            member.epoch,
+            member.client_id,
+            member.host,
+            member.instance,
+            list(member.topics),
+            sorted(member.assigned),
+            member.away,
+        )
+        for member in group.members.values()
+    ]
+    return GroupInfo(
+        group=group_id,
+        state=state_of(group),
+        coordinator=-1 if partition.coordinator is None else partition.coordinator,
+        leader_epoch=partition.leader_epoch,
+        configs=dict(group.configs),
+        members=sorted(members, key=lambda member: member.member),
+        offsets=[committed(key, group.offsets.get(key)) for key in sorted(group.offsets)],
+    )
+
+
+class DeleteGroupsHandler:
+    """A coroutine: one command a group."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._context = context
+        self._directory = directory
+        self._proposer = Proposer(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """One result a group."""
+        message = cast(DeleteGroupsRequest, request.message)
+        groups = await self._directory.groups()
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        results = []
+        for group_id in message.groups:
+            command = DeleteGroup(groups.partition_of(group_id).leader_epoch, group_id, self._context.wall_ms())
+            try:
+                await _do(self._proposer, command, deadline, message.dry_run)
+            except FlyqError as error:
+                results.append(GroupResult(group=group_id, **error_fields(error)))
+            else:
+                results.append(GroupResult(group=group_id))
+        return Reply(GroupResults(results))
+
+
+class ResetOffsetsHandler:
+    """A coroutine: one command, all or nothing."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._context = context
+        self._directory = directory
+        self._proposer = Proposer(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises `GroupHasMembers`, `OffsetConflict`, `UnknownTopicId`, `UnknownPartition`."""
+        message = cast(ResetOffsetsRequest, request.message)
+        partition = (await self._directory.groups()).partition_of(message.group)
+        resets = [
+            OffsetReset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.expected)
+            for p in message.partitions
+        ]
+        command = ResetOffsets(partition.leader_epoch, message.group, resets, self._context.wall_ms())
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        await _do(self._proposer, command, deadline, message.dry_run)
+        return Reply(GroupResult(group=message.group))
+
+
+class AlterGroupHandler:
+    """A coroutine: one command."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._directory = directory
+        self._proposer = Proposer(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises `InvalidConfig`."""
+        message = cast(AlterGroupRequest, request.message)
+        if ASSIGNOR in message.set_configs:
+            ASSIGNORS.get(message.set_configs[ASSIGNOR])
+        partition = (await self._directory.groups()).partition_of(message.group)
+        command = SetGroup(
+            partition.leader_epoch,
+            message.group,
+            normalize_group_config(message.set_configs),
+            list(message.remove_configs),
+        )
+        await _do(self._proposer, command, asyncio.get_running_loop().time() + message.timeout_ms / 1000, False)
+        return Reply(GroupResult(group=message.group))
+
+
+async def _do(proposer: Proposer, command: Command, deadline: float, dry_run: bool) -> None:
+    if dry_run:
+        proposer.try_out(command)
+    else:
+        await proposer.propose(command, deadline=deadline)

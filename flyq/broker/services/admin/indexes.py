@@ -1,0 +1,161 @@
+"""describe_indexes (31), verify_indexes (35), rebuild_indexes (36): the indexes of this broker's own replicas."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.lookup import indexed_field, need_secondary
+from flyq.broker.services.partition_errors import refusal
+from flyq.model.errors import FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.index_fields import index_fields
+from flyq.model.limits import MIB
+from flyq.model.messages import index as i
+from flyq.model.messages.core import PartitionRef
+from flyq.model.request import Reply, ServiceRequest
+from flyq.secondary.description import FieldDescription
+from flyq.storage.files import log_types
+
+SORTED_VALUES = "sorted-values"
+"""What `strategy` says of a secondary index: there is one way to build it."""
+
+
+class DescribeIndexesHandler:
+    """Answers at once: what is described is in memory."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """See `DescribeIndexesResponse`."""
+        message = cast(i.DescribeIndexesRequest, request.message)
+        now_ms, left = self._context.wall_ms(), i.MAX_GAPS_OF_ALL
+        found: list[i.IndexInfo] = []
+        for ref in message.partitions:
+            for index in self._describe(ref, now_ms):
+                del index.gaps[left:]
+                left -= len(index.gaps)
+                found.append(index)
+            if len(found) >= i.MAX_INDEXES:
+                break
+        return Reply(i.DescribeIndexesResponse(found))
+
+    def _describe(self, ref: PartitionRef, now_ms: int) -> list[i.IndexInfo]:
+        try:
+            partition = self._context.partitions.local(PartitionId(ref.topic_id, ref.partition))
+        except FlyqError as error:
+            self._context.metrics.item_error("describe_indexes", error.code)
+            fields = refusal(self._context, PartitionId(ref.topic_id, ref.partition), error)
+            return [i.IndexInfo(topic_id=ref.topic_id, partition=ref.partition, **fields)]
+        found, secondary = [index_info(partition, now_ms)], self._context.secondary
+        if secondary is not None and partition.config.index_secondary:
+            found += [secondary_info(found[0], field) for field in secondary.describe(partition.id)]
+        return found
+
+
+def index_info(partition: ServedPartition, now_ms: int) -> i.IndexInfo:
+    """The offset and time index of a replica in the words of the protocol."""
+    log, state = partition.describe(), partition.index_state()
+    return i.IndexInfo(
+        topic_id=partition.id.topic_id,
+        partition=partition.id.partition,
+        topic=partition.topic,
+        strategy=state.tag,
+        entries=log.index_entries,
+        size=log.index_bytes,
+        log_size=log.size,
+        records=log.records,
+        segments=len(log.segments),
+        entries_per_mib=log.entries_per_mib,
+        entries_per_1000_records=log.entries_per_1000_records,
+        stale_bytes=state.stale_bytes,
+        stale_records=state.stale_records,
+        stale_ms=state.stale_ms(now_ms),
+        rebuilding=state.to_build,
+        built_ms=state.built_ms,
+        gap_count=len(state.gaps),
+        gaps=_gaps(state.gaps[: i.MAX_GAPS]),
+    )
+
+
+def secondary_info(log: i.IndexInfo, field: FieldDescription) -> i.IndexInfo:
+    """A secondary index in the words of the protocol; `log` is the first index of the same replica."""
+    return i.IndexInfo(
+        topic_id=log.topic_id,
+        partition=log.partition,
+        topic=log.topic,
+        kind=field.field,
+        strategy=SORTED_VALUES,
+        entries=field.entries,
+        size=field.size,
+        log_size=log.log_size,
+        records=log.records,
+        segments=log.segments,
+        entries_per_mib=field.entries * MIB / log.log_size if log.log_size else 0.0,
+        entries_per_1000_records=field.entries * 1000 / field.records if field.records else 0.0,
+        stale_bytes=field.stale_bytes,
+        stale_records=field.stale_records,
+        stale_ms=int(field.stale_seconds * 1000),
+        rebuilding=field.stale_segments,
+        built_ms=field.built_ms or -1,
+        gap_count=len(field.gaps),
+        gaps=_gaps(field.gaps[: i.MAX_GAPS]),
+        files=field.files,
+        memory=field.memory,
+        failures=field.failures,
+        indexed_to=field.indexed_to,
+        build_ms=field.build_ms,
+    )
+
+
+def _gaps(found: Sequence[log_types.IndexGap]) -> list[i.IndexGap]:
+    return [i.IndexGap(gap.base_offset, gap.next_offset, gap.size, gap.reason[:1000]) for gap in found]
+
+
+class VerifyIndexesHandler:
+    """A coroutine: segments are read in a worker."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises `NotLeader` or `UnknownTopicId` when there is no such replica here, `UnknownIndex`, `CorruptLog`."""
+        message = cast(i.VerifyIndexesRequest, request.message)
+        partition = self._context.partitions.local(PartitionId(message.topic_id, message.partition))
+        if message.kind == i.OFFSETS_AND_TIMES:
+            faults, following = await partition.verify_indexes(message.offset, message.max_bytes)
+        else:
+            field, secondary = indexed_field(partition, message.kind), need_secondary(self._context)
+            faults, following = await secondary.verify(partition.id, field, message.offset)
+        return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), following))
+
+
+class RebuildIndexesHandler:
+    """Answers at once; housekeeping builds."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """One result per partition, in order."""
+        message = cast(i.RebuildIndexesRequest, request.message)
+        return Reply(i.RebuildIndexesResponse([self._rebuild(ref, message.kinds) for ref in message.partitions]))
+
+    def _rebuild(self, ref: PartitionRef, kinds: Sequence[str]) -> i.RebuildResult:
+        result = i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition)
+        try:
+            partition = self._context.partitions.local(PartitionId(ref.topic_id, ref.partition))
+            chosen = [indexed_field(partition, kind).text for kind in kinds if kind != i.OFFSETS_AND_TIMES]
+            if not kinds:
+                chosen = [field.text for field in index_fields(partition.config.index_secondary)]
+            if not kinds or i.OFFSETS_AND_TIMES in kinds:
+                result.segments = partition.rebuild_indexes()
+            if chosen:
+                result.secondary = need_secondary(self._context).rebuild(partition.id, chosen)
+        except FlyqError as error:
+            self._context.metrics.item_error("rebuild_indexes", error.code)
+            fields = refusal(self._context, PartitionId(ref.topic_id, ref.partition), error)
+            return i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition, **fields)
+        return result

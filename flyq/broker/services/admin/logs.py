@@ -1,0 +1,202 @@
+"""describe_logs (9): segments, bytes, watermarks and index state of the partitions that this broker holds.
+
+delete_records (10): records below an offset go; answered when the new log start is durable (L10).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from bisect import bisect_right
+from collections.abc import Awaitable
+from typing import Any, cast
+
+from flyq.broker.groups.offsets_topic import name_of_id
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.metadata import known_topic
+from flyq.broker.services.partition_errors import refusal
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, InternalTopic, InvalidRequest, RequestTimedOut
+from flyq.model.ids import PartitionId
+from flyq.model.messages.core import DescribeLogsRequest, DescribeLogsResponse, LogInfo, PartitionRef, SegmentInfo
+from flyq.model.messages.log import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsResult,
+)
+from flyq.model.names import is_internal
+from flyq.model.request import Reply, ServiceRequest
+from flyq.storage.segment.details import SegmentDetails
+
+PAGE_PARTITIONS = 500
+"""Partitions of a page without segments, and segments of a page with them: each costs a fifth of a kilobyte."""
+
+_SEGMENTS_AT_ONCE = 4_000
+_DETAILS_SECONDS = 2.0
+"""So long records of compacted segments are counted for one answer."""
+
+
+class DescribeLogsHandler:
+    """Answers at once: what is described is in memory. Details of segments, if asked for, come from the disk."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._metrics = context.metrics
+
+    def __call__(self, request: ServiceRequest) -> Reply | Awaitable[Reply]:
+        """In the order of topic names and partition numbers. An unknown topic that was named is an error of the
+        request: there is no partition to hang it on."""
+        message = cast(DescribeLogsRequest, request.message)
+        found = self._described(message)
+        return self._with_details(found) if message.details and message.segments else Reply(found)
+
+    async def _with_details(self, found: DescribeLogsResponse) -> Reply:
+        """Partitions that go away meanwhile stay without."""
+        loop = asyncio.get_running_loop()
+        until = loop.time() + _DETAILS_SECONDS
+        for info in found.partitions:
+            if not info.segments:
+                continue
+            with contextlib.suppress(FlyqError):
+                partition = self._context.partitions.local(PartitionId(info.topic_id, info.partition))
+                details = await partition.segment_details(until - loop.time())
+                for segment in info.segments:
+                    for name, value in details.get(segment.base_offset, SegmentDetails())._asdict().items():
+                        setattr(segment, name, value)
+        return Reply(found)
+
+    def _described(self, message: DescribeLogsRequest) -> DescribeLogsResponse:
+        image = self._context.image()
+        if message.partitions is not None:
+            return DescribeLogsResponse(self._these(image, message.partitions, message.segments))
+        wanted = _select(image, message)
+        after = _position(message.after)
+        start = bisect_right(wanted, after, key=lambda entry: entry[:2]) if after is not None else 0
+        found: list[LogInfo] = []
+        cost = 0
+        for name, partition, topic_id in wanted[start:]:
+            if cost >= PAGE_PARTITIONS:
+                last = found[-1]
+                return DescribeLogsResponse(found, [last.topic, last.partition], self._context.health())
+            info = self._describe(name, PartitionId(topic_id, partition), message.segments)
+            found.append(info)
+            cost += 1 + len(info.segments)
+        return DescribeLogsResponse(found, health=self._context.health())
+
+    def _these(self, image: MetadataImage, refs: list[PartitionRef], segments: bool) -> list[LogInfo]:
+        """All of them in the order asked, in one answer; so segments are left out when there are too many."""
+        found: list[LogInfo] = []
+        left = _SEGMENTS_AT_ONCE
+        for ref in refs:
+            name = name_of_id(image, ref.topic_id) or ""
+            found.append(self._describe(name, PartitionId(ref.topic_id, ref.partition), segments and left > 0))
+            left -= len(found[-1].segments)
+        return found
+
+    def _describe(self, topic: str, partition_id: PartitionId, segments: bool) -> LogInfo:
+        partitions = self._context.partitions
+        try:
+            return log_info(partitions.local(partition_id), segments)
+        except FlyqError as error:
+            self._metrics.item_error("describe_logs", error.code)
+            return LogInfo(
+                topic_id=partition_id.topic_id,
+                partition=partition_id.partition,
+                topic=topic,
+                health=error.message[:1000],
+                **refusal(self._context, partition_id, error),
+            )
+
+
+def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
+    """A served partition's log in the words of the protocol."""
+    log = partition.describe()
+    found = LogInfo(
+        topic_id=partition.id.topic_id,
+        partition=partition.id.partition,
+        topic=partition.topic,
+        leader_epoch=partition.leader_epoch,
+        log_start_offset=log.log_start_offset,
+        high_watermark=log.high_watermark,
+        log_end_offset=log.log_end_offset,
+        flushed_offset=log.flushed_offset,
+        size=log.size,
+        segment_count=len(log.segments),
+        index_strategy=partition.config.index_strategy_of(partition.id.partition),
+        index_entries=log.index_entries,
+        index_bytes=log.index_bytes,
+        index_entries_per_mib=log.entries_per_mib,
+        index_entries_per_1000_records=log.entries_per_1000_records,
+        index_stale_bytes=sum(s.size for s in log.segments if s.stale),
+        index_stale_segments=log.stale_segments,
+        health=partition.damage or "ok",
+        compacted_to=log.compacted_to,
+    )
+    if segments:
+        found.segments = [
+            SegmentInfo(
+                base_offset=s.base_offset,
+                next_offset=s.next_offset,
+                size=s.size,
+                max_timestamp=s.max_timestamp,
+                index_entries=s.index_entries,
+                index_bytes=s.index_bytes,
+                index_strategy=s.index_tag,
+                sealed=s.sealed,
+                stale=s.stale,
+            )
+            for s in log.segments
+        ]
+    return found
+
+
+def _select(image: MetadataImage, message: DescribeLogsRequest) -> list[tuple[str, int, int]]:
+    """(name, partition, topic id), sorted."""
+    names = image.topics if message.topics is None else sorted(set(message.topics))
+    found = []
+    for name in names:
+        topic = known_topic(image, name)
+        found.extend([(name, p.partition, topic.topic_id) for p in topic.partitions])
+    return found
+
+
+def _position(after: list[Any] | None) -> tuple[str, int] | None:
+    if after is None:
+        return None
+    if len(after) != 2 or type(after[0]) is not str or type(after[1]) is not int:
+        raise InvalidRequest("`after` is [topic name, partition number], as the answer before gave it")
+    return after[0], after[1]
+
+
+class DeleteRecordsHandler:
+    """A coroutine: the log start is made durable in a worker."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._partitions = context.partitions
+        self._metrics = context.metrics
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """One result per partition, in order; partitions are done one after the other, each whole or not at all."""
+        message = cast(DeleteRecordsRequest, request.message)
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        results = [await self._delete(wanted, deadline) for wanted in message.partitions]
+        return Reply(DeleteRecordsResponse(results))
+
+    async def _delete(self, wanted: DeleteRecordsPartition, deadline: float) -> DeleteRecordsResult:
+        try:
+            partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
+            if is_internal(partition.topic):
+                raise InternalTopic(f"topic {partition.topic} is FlyQ's own; its records cannot be deleted")
+            before = partition.high_watermark if wanted.before_offset < 0 else wanted.before_offset
+            try:
+                async with asyncio.timeout_at(deadline):
+                    start = await partition.delete_records(before)
+            except TimeoutError:
+                raise RequestTimedOut("the records may or may not be deleted; ask for the log start") from None
+        except FlyqError as error:
+            self._metrics.item_error("delete_records", error.code)
+            fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
+            return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
+        return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, log_start_offset=start)

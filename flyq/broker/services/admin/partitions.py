@@ -1,0 +1,150 @@
+"""describe_partitions (13), elect_leaders (14), recover_partition (15)."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from typing import cast
+
+from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.admin.partition_health import FollowerProgress, Lags, partition_problems
+from flyq.broker.services.context import LogContext
+from flyq.broker.services.metadata import known_topic
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.model.errors import FlyqError, InvalidRequest
+from flyq.model.messages.cluster import (
+    DescribePartitionsRequest,
+    DescribePartitionsResponse,
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    FollowerInfo,
+    PartitionDescription,
+    Position,
+    Problem,
+    RecoverPartitionRequest,
+    RecoverPartitionResponse,
+)
+from flyq.model.request import Reply, ServiceRequest
+
+PAGE_PARTITIONS = 1_000
+"""Partitions told in a page: some 400 bytes each."""
+PAGE_LOOKED_AT = 5_000
+"""Partitions looked at for a page: bounds what one request costs on the event loop (some 10 ms)."""
+_REASON_CHARACTERS = 1_000
+
+
+class DescribePartitionsHandler:
+    """Answers at once: metadata, and what this broker knows of the followers of what it leads."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    def __call__(self, request: ServiceRequest) -> Reply:
+        """In the order of topic names and partition numbers. Raises what is wrong with a named topic."""
+        message = cast(DescribePartitionsRequest, request.message)
+        image = self._context.image()
+        found: list[PartitionDescription] = []
+        page: Position | None = None
+        for looked_at, (topic, state) in enumerate(_select(image, message), start=1):
+            if not message.led_only or state.leader == self._context.broker_id:
+                description = self._describe(image, topic, state, message.unhealthy_only)
+                if description is not None:
+                    found.append(description)
+            if len(found) >= PAGE_PARTITIONS or looked_at >= PAGE_LOOKED_AT:
+                page = [topic.name, state.partition]
+                break
+        return Reply(DescribePartitionsResponse(image.index, found, page))
+
+    def _describe(
+        self, image: MetadataImage, topic: TopicState, state: PartitionState, unhealthy_only: bool
+    ) -> PartitionDescription | None:
+        """None = it is healthy, and only others are wanted."""
+        context = self._context
+        high = end = -1
+        offline = ""
+        lags: Lags = {}
+        if state.leader == context.broker_id:
+            lags = context.follower_lag(state.id)
+            try:
+                partition = context.partitions.get(state.id)
+                high, end = partition.high_watermark, partition.log_end_offset
+            except FlyqError:  # a role that is about to be taken on is no fault; a log that cannot be used is
+                reason = context.partitions.offline.get(state.id)
+                offline = reason.message if reason is not None else ""
+        min_insync = image.min_insync(topic)
+        problems = partition_problems(image, state, min_insync, lags, offline=offline)
+        if unhealthy_only and not problems:
+            return None
+        return PartitionDescription(
+            topic=topic.name,
+            topic_id=state.topic_id,
+            partition=state.partition,
+            leader=state.leader,
+            leader_epoch=state.leader_epoch,
+            partition_epoch=state.partition_epoch,
+            replicas=list(state.replicas),
+            isr=list(state.isr),
+            elr=list(state.elr),
+            min_insync=min_insync,
+            recovery_epoch=state.recovery_epoch,
+            data_loss_possible=state.data_loss_possible,
+            high_watermark=high,
+            log_end_offset=end,
+            followers=[_follower(image, state, b, lags) for b in state.replicas if b != state.leader],
+            problems=[Problem(kind, reason[:_REASON_CHARACTERS]) for kind, reason in problems],
+        )
+
+
+def _follower(image: MetadataImage, state: PartitionState, broker: int, lags: Lags) -> FollowerInfo:
+    info = FollowerInfo(broker, broker in state.isr, broker in image.fenced or broker not in image.brokers)
+    if broker in lags:
+        progress = FollowerProgress(*lags[broker])
+        info.matched, info.lag_records = progress.matched, progress.lag_records
+        info.caught_up_ms = max(0, round(progress.caught_up_seconds * 1000))
+    return info
+
+
+def _select(image: MetadataImage, message: DescribePartitionsRequest) -> Iterator[tuple[TopicState, PartitionState]]:
+    """Behind `after`. A topic that goes away between two pages costs nothing: its name keeps its place."""
+    names = list(image.topics) if message.topics is None else sorted(set(message.topics))
+    name, number = _position(message.after)
+    for at in range(max(0, bisect_right(names, name) - 1), len(names)):
+        topic = known_topic(image, names[at])
+        for state in topic.partitions[number + 1 if topic.name == name else 0 :]:
+            if topic.name >= name:
+                yield topic, state
+
+
+def _position(after: Position | None) -> tuple[str, int]:
+    if after is None:
+        return "", -1
+    name, number = after
+    if not isinstance(name, str) or not isinstance(number, int) or number < 0:
+        raise InvalidRequest("`after` is [topic name, partition number], as the answer before gave it")
+    return name, number
+
+
+class ElectLeadersHandler:
+    """A coroutine: a metadata command."""
+
+    def __init__(self, controller: ClusterController) -> None:
+        self._controller = controller
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """One result per partition, in order; what a partition refuses does not touch the others."""
+        message = cast(ElectLeadersRequest, request.message)
+        results = await self._controller.elect(message.partitions, message.timeout_ms, dry_run=message.validate_only)
+        return Reply(ElectLeadersResponse(results))
+
+
+class RecoverPartitionHandler:
+    """A coroutine: a metadata command."""
+
+    def __init__(self, controller: ClusterController) -> None:
+        self._controller = controller
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises as `ClusterController.recover`."""
+        message = cast(RecoverPartitionRequest, request.message)
+        epoch = await self._controller.recover(message, request.peer.principal)
+        return Reply(RecoverPartitionResponse(message.broker_id, epoch))

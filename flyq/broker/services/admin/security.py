@@ -1,0 +1,331 @@
+"""Users (41, 49), tokens (42, 43), rules (44 to 46) and quotas (47, 48): from the metadata, and by commands.
+
+What administrators change about users, tokens, rules and quotas. As `controller` does for topics: checked here,
+decided where the command is applied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import secrets
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from itertools import islice
+from typing import Any, TypeAlias, TypeVar, cast
+
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import Command, SetFeatureLevel
+from flyq.metadata.commands.security_commands import (
+    SECURITY_LEVEL,
+    AclEntry,
+    AlterAcls,
+    AlterQuota,
+    AlterToken,
+    AlterUser,
+    CreateToken,
+    CreateUser,
+    DeleteToken,
+    DeleteUser,
+    Scram,
+    SwitchSecurity,
+)
+from flyq.metadata.controller.security import super_users
+from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
+from flyq.model.messages import security as s
+from flyq.model.messages.core import error_fields
+from flyq.model.nearest import did_you_mean
+from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.model.security import (
+    ANONYMOUS,
+    EVERY_USER,
+    LEAST_QUOTAS,
+    MIN_SCRAM_ITERATIONS,
+    QUOTA_LIMITS,
+    USER_PREFIX,
+    Acl,
+    ResourceKind,
+    SecurityView,
+    check_principal,
+    user_principal,
+)
+from flyq.security.authz.authorizer import decide
+from flyq.security.authz.permissions import ACL_OPERATIONS
+
+PAGE = 1_000
+"""Users, tokens, rules or quotas of one answer: a kilobyte each at most."""
+
+Sees: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
+"""May who asks know of it?"""
+T = TypeVar("T")
+ADDRESS = "address:"
+
+
+class SecurityHandlers:
+    """One method an API. Descriptions are answered at once, from the metadata that this broker has."""
+
+    def __init__(self, context: ClusterContext, sees: Sees) -> None:
+        self._controller = SecurityController(context)
+        self._metrics = context.metrics
+        self._sees = sees
+
+    def describe_users(self, request: ServiceRequest) -> Reply:
+        """Raises nothing."""
+        view = self._controller.view
+        after = cast(s.DescribeUsersRequest, request.message).after
+        counts: dict[str, int] = {}
+        for token in view.tokens.values():
+            counts[token.principal] = counts.get(token.principal, 0) + 1
+        page, following = _page(view.users, after, lambda user: self._sees(request.peer, ResourceKind.USER, user.name))
+        users = [
+            s.UserInfo(user.name, user.scram is not None, user.created_ms, counts.get(USER_PREFIX + user.name, 0))
+            for user in page
+        ]
+        return Reply(s.DescribeUsersResponse(users, following))
+
+    async def alter_users(self, request: ServiceRequest) -> Reply:
+        """One result each."""
+        message = cast(s.AlterUsersRequest, request.message)
+        change = partial(self._controller.change_user, dry_run=message.validate_only)
+        errors = await self._each("alter_users", message.users, change, message.timeout_ms)
+        results = [
+            s.UserResult(name=wanted.name, **_fields(error))
+            for wanted, error in zip(message.users, errors, strict=True)
+        ]
+        return Reply(s.AlterUsersResponse(results))
+
+    def describe_tokens(self, request: ServiceRequest) -> Reply:
+        """Raises nothing."""
+        after = cast(s.DescribeTokensRequest, request.message).after
+        page, following = _page(
+            self._controller.view.tokens,
+            after,
+            lambda token: self._sees(request.peer, ResourceKind.USER, token.principal.removeprefix(USER_PREFIX)),
+        )
+        tokens = [
+            s.TokenInfo(
+                token.token_id,
+                token.principal.removeprefix(USER_PREFIX),
+                list(token.scopes),
+                token.expires_ms,
+                token.created_ms,
+                token.note,
+            )
+            for token in page
+        ]
+        return Reply(s.DescribeTokensResponse(tokens, following))
+
+    async def alter_tokens(self, request: ServiceRequest) -> Reply:
+        """One result each."""
+        message = cast(s.AlterTokensRequest, request.message)
+        change = partial(self._controller.change_token, dry_run=message.validate_only)
+        errors = await self._each("alter_tokens", message.tokens, change, message.timeout_ms)
+        results = [
+            s.TokenResult(token_id=wanted.token_id, **_fields(error))
+            for wanted, error in zip(message.tokens, errors, strict=True)
+        ]
+        return Reply(s.AlterTokensResponse(results))
+
+    def describe_acls(self, request: ServiceRequest) -> Reply:
+        """Raises nothing."""
+        view = self._controller.view
+        after = cast(s.DescribeAclsRequest, request.message).after
+        start = 0 if after is None else bisect_right(view.acls, _acl(after))
+        page = view.acls[start : start + PAGE]
+        return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE < len(view.acls)))
+
+    async def alter_acls(self, request: ServiceRequest) -> Reply:
+        """Raises as `SecurityController.change_acls`."""
+        message = cast(s.AlterAclsRequest, request.message)
+        deadline = _deadline(message.timeout_ms)
+        return Reply(await self._controller.change_acls(message, request.peer.principal, deadline))
+
+    def check_access(self, request: ServiceRequest) -> Reply:
+        """By the rules as they are, also for a user who is not there yet. Raises `InvalidName`."""
+        asked = cast(s.CheckAccessRequest, request.message)
+        principal = check_principal(asked.principal, every=True)
+        view = self._controller.view
+        found = decide(view, principal, asked.operation, asked.resource_kind, asked.name)
+        rule = None if found.rule is None else _info(found.rule)
+        name = principal.removeprefix(USER_PREFIX)
+        missing = view.enabled and principal not in (ANONYMOUS, EVERY_USER) and view.user(name) is None
+        reason = f"{found.reason}; but there is no user {name}" if missing else found.reason
+        return Reply(s.CheckAccessResponse(found.allowed, reason, rule))
+
+    def describe_quotas(self, request: ServiceRequest) -> Reply:
+        """Raises nothing."""
+        after = cast(s.DescribeQuotasRequest, request.message).after
+        page, following = _page(self._controller.view.quotas, after, lambda _: True)
+        return Reply(s.DescribeQuotasResponse([s.QuotaInfo(q.subject, dict(q.limits)) for q in page], following))
+
+    async def alter_quota(self, request: ServiceRequest) -> Reply:
+        """Raises as `SecurityController.change_quota`."""
+        message = cast(s.AlterQuotaRequest, request.message)
+        return Reply(s.AlterQuotaResponse(await self._controller.change_quota(message, _deadline(message.timeout_ms))))
+
+    async def _each(
+        self, api: str, changes: Iterable[T], change: Callable[[T, float], Awaitable[None]], timeout_ms: int
+    ) -> list[FlyqError | None]:
+        """One after the other: a later one may build on an earlier."""
+        deadline = _deadline(timeout_ms)
+        errors: list[FlyqError | None] = []
+        for item in changes:
+            try:
+                await change(item, deadline)
+            except FlyqError as error:
+                self._metrics.item_error(api, error.code)
+                errors.append(error)
+            else:
+                errors.append(None)
+        return errors
+
+
+def _page(items: Mapping[str, T], after: str, sees: Callable[[T], bool]) -> tuple[list[T], str]:
+    """By name, behind `after`; and the name to go on behind, empty at the end."""
+    names = sorted(name for name in items if name > after)
+    seen = list(islice((name for name in names if sees(items[name])), PAGE + 1))
+    return [items[name] for name in seen[:PAGE]], seen[PAGE - 1] if len(seen) > PAGE else ""
+
+
+def _fields(error: FlyqError | None) -> dict[str, Any]:
+    return {} if error is None else error_fields(error)
+
+
+def _info(acl: Acl) -> s.AclInfo:
+    return s.AclInfo(acl.principal, acl.operation, acl.resource_kind, acl.pattern, acl.prefix, acl.allow)
+
+
+def _acl(info: s.AclInfo) -> Acl:
+    return Acl(info.principal, info.operation, info.resource_kind, info.pattern, info.prefix, info.allow)
+
+
+def _deadline(timeout_ms: int) -> float:
+    return asyncio.get_running_loop().time() + timeout_ms / 1000
+
+
+class SecurityController:
+    """All methods raise `FlyqError`; a change that is returned is in effect on this broker, unless it was a `dry_run`.
+    `deadline` is the loop's time."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._proposer = Proposer(context)
+
+    @property
+    def view(self) -> SecurityView:
+        """What is in effect."""
+        return self._context.image().security
+
+    async def change_user(self, change: s.UserChange, deadline: float, *, dry_run: bool = False) -> None:
+        """Raises `UserExists`, `UnknownUser`, `InvalidName`."""
+        if change.change is s.Change.DELETE:
+            await self._propose(DeleteUser(change.name), deadline, dry_run)
+            return
+        scram = _scram(change.scram)
+        if change.change is s.Change.CREATE:
+            await self._propose(CreateUser(change.name, self._context.wall_ms(), scram), deadline, dry_run)
+        else:
+            await self._propose(AlterUser(change.name, scram), deadline, dry_run)
+
+    async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
+        """Raises `UnknownToken` for one of another user, too: who may change it is judged by the user named; and
+        `InvalidRequest` for a note that cannot be kept."""
+        if change.note is not None and not (change.note.isascii() and (change.note + " ").isprintable()):
+            raise InvalidRequest("the note of a token is plain text on one line: printable ASCII")
+        if change.change is s.Change.CREATE:
+            await self._propose(self._new_token(change), deadline, dry_run)
+            return
+        await self._proposer.refresh(deadline)
+        token = self.view.token(change.token_id)
+        if token is None or token.principal != user_principal(change.user):
+            raise UnknownToken(f"user {change.user} has no token {change.token_id}")
+        if change.change is s.Change.DELETE:
+            await self._propose(DeleteToken(change.token_id), deadline, dry_run)
+        else:
+            command = AlterToken(change.token_id, change.expires_ms, change.scopes, change.note)
+            await self._propose(command, deadline, dry_run)
+
+    def _new_token(self, change: s.TokenChange) -> CreateToken:
+        if change.hash is None:
+            raise InvalidRequest("a new token needs the hash of its secret")
+        return CreateToken(
+            change.token_id,
+            change.user,
+            change.hash,
+            self._context.wall_ms(),
+            change.expires_ms or 0,
+            list(change.scopes or ()),
+            change.note or "",
+        )
+
+    async def change_acls(self, change: s.AlterAclsRequest, asker: str, deadline: float) -> s.AlterAclsResponse:
+        """Raises `InvalidName`, and `NotAuthorized` for who would lock himself out by switching access control on."""
+        for acl in change.add:
+            if acl.operation not in ACL_OPERATIONS[acl.resource_kind]:
+                known = ", ".join(sorted(ACL_OPERATIONS[acl.resource_kind]))
+                raise InvalidRequest(f"nothing asks for {acl.operation} on {acl.resource_kind}; there are {known}")
+        reply: dict[str, Any] = {}
+        if change.add or change.remove:
+            command = AlterAcls([_entry(acl) for acl in change.add], [_entry(acl) for acl in change.remove])
+            reply = await self._propose(command, deadline, change.validate_only)
+        if change.enabled is not None:
+            if change.enabled and asker not in super_users(self.view):
+                raise NotAuthorized(
+                    f"{asker} could not undo it: log in as a user who has the rule to do everything (all on all *), "
+                    "then switch access control on"
+                )
+            command_ = SwitchSecurity(change.enabled, secrets.token_bytes(32), self._context.wall_ms())
+            await self._propose(command_, deadline, change.validate_only)
+        return s.AlterAclsResponse(**reply)
+
+    async def change_quota(self, change: s.AlterQuotaRequest, deadline: float) -> dict[str, int]:
+        """All limits of the subject now. Raises `InvalidRequest`, `InvalidName`."""
+        for name in change.set_limits:
+            if name not in QUOTA_LIMITS:
+                raise InvalidRequest(f"there is no limit {name[:100]!r}{did_you_mean(name, QUOTA_LIMITS)}")
+        for name, least in LEAST_QUOTAS.items():
+            if change.set_limits.get(name, least) < least:
+                raise InvalidRequest(f"{name} is at least {least}; to keep somebody out, deny it by a rule")
+        command = AlterQuota(quota_subject(change.subject), change.set_limits, change.remove_limits)
+        limits: dict[str, int] = (await self._propose(command, deadline, change.validate_only))["limits"]
+        return limits
+
+    async def _propose(self, command: Command, deadline: float, dry_run: bool) -> dict[str, Any]:
+        """M9: the first of these commands raises the feature level, and none before it: who never uses them can go back
+        to an older version."""
+        if dry_run:
+            await self._proposer.refresh(deadline)
+        first = SetFeatureLevel(SECURITY_LEVEL) if self._context.image().feature_level < SECURITY_LEVEL else None
+        if dry_run:
+            return self._proposer.try_out(command, after=first)
+        if first is not None:
+            await self._proposer.propose(first, deadline=deadline)
+        return await self._proposer.propose(command, deadline=deadline)
+
+
+def quota_subject(text: str) -> str:
+    """The one way to write a subject. Raises `InvalidName`, `InvalidRequest`."""
+    if not text.startswith(ADDRESS):
+        return check_principal(text, every=True)
+    address = text.removeprefix(ADDRESS)
+    if address == "*":
+        return text
+    try:
+        network = ipaddress.ip_network(address)
+    except ValueError as error:
+        raise InvalidRequest(f"{address[:100]!r} is no address or network: {error}"[:300]) from None
+    return f"{ADDRESS}{network.network_address if network.num_addresses == 1 else network}"
+
+
+def _scram(scram: s.Scram | None) -> Scram | None:
+    if scram is None:
+        return None
+    if scram.iterations < MIN_SCRAM_ITERATIONS:
+        raise InvalidRequest(f"{scram.iterations} iterations are too few, at least {MIN_SCRAM_ITERATIONS} are safe")
+    return Scram(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
+
+
+def _entry(acl: s.AclInfo) -> AclEntry:
+    return AclEntry(acl.principal, acl.operation, acl.resource_kind, acl.pattern, acl.prefix, acl.allow)

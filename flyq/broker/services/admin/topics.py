@@ -1,0 +1,250 @@
+"""create_topics (2), delete_topics (3), alter_topics (4): one result per topic asked, in that order.
+
+Admin requests to metadata commands: checks that need this broker's registries, the proposal, then the wait until the
+change is in effect here.
+
+What depends on the metadata alone (names, counts, keys, conflicts) is decided where the command is applied, on every
+broker alike; a dry run asks the same function.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar, cast
+
+from flyq.broker.services.admin.serving_wait import ServingWait
+from flyq.broker.services.context import ClusterContext, Partitions
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import (
+    AddPartitions,
+    AlterTopicConfigs,
+    Command,
+    CreateTopic,
+    DeleteTopic,
+)
+from flyq.metadata.image.image import TopicState
+from flyq.model.config_input import normalize_config
+from flyq.model.errors import (
+    FlyqError,
+    InvalidConfig,
+    InvalidRequest,
+    UnknownTopic,
+)
+from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
+from flyq.model.messages.core import (
+    AlterTopicsRequest,
+    CreateTopicsRequest,
+    DeleteTopicsRequest,
+    NewTopic,
+    TopicAlteration,
+    TopicResult,
+    TopicsResponse,
+    error_fields,
+)
+from flyq.model.names import check_changeable, check_topic_name
+from flyq.model.registry import Registry
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.topic_config import strategies_of_partitions
+from flyq.security.validation.validators import check_validator_names
+from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
+from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
+from flyq.storage.segment.retention import RETENTION_STRATEGIES
+
+T = TypeVar("T")
+DEFAULT_REPLICATION_FACTOR = 3
+"""At most: a smaller cluster has as many replicas as brokers."""
+
+PARTITIONERS: Registry[str] = Registry("partitioner")
+"""Partitioners run in clients; the broker knows their names, so that a topic cannot ask for one that does not exist."""
+for _name in ("sticky-key-hash", "key-hash", "round-robin"):
+    PARTITIONERS.register(_name, _name)
+
+
+class _AdminHandler:
+    """Topics of one request are changed side by side; one topic's error does not touch the others."""
+
+    api = ""
+
+    def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
+        self._controller = TopicController(context, partitions)
+        self._metrics = context.metrics
+
+    async def _each(
+        self, items: Sequence[T], name_of: Callable[[T], str], change: Callable[[T], Awaitable[Change]]
+    ) -> Reply:
+        async def one(item: T) -> TopicResult:
+            name = name_of(item)
+            try:
+                done = await change(item)
+            except FlyqError as error:
+                self._metrics.item_error(self.api, error.code)
+                return TopicResult(name=name, **error_fields(error))
+            return TopicResult(name=name, topic_id=done.topic_id, partitions=done.partitions)
+
+        return Reply(TopicsResponse(await asyncio.gather(*map(one, items))))
+
+
+class CreateTopicsHandler(_AdminHandler):
+    """Answers when every new partition can be written."""
+
+    api = "create_topics"
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises nothing; see `_each`."""
+        message = cast(CreateTopicsRequest, request.message)
+        deadline = _deadline(message.timeout_ms)
+        return await self._each(
+            message.topics,
+            lambda topic: topic.name,
+            lambda topic: self._controller.create(topic, deadline, dry_run=message.validate_only),
+        )
+
+
+class DeleteTopicsHandler(_AdminHandler):
+    """Answers when no partition of the topics is served any more."""
+
+    api = "delete_topics"
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises nothing; see `_each`."""
+        message = cast(DeleteTopicsRequest, request.message)
+        deadline = _deadline(message.timeout_ms)
+        return await self._each(message.topics, lambda name: name, lambda name: self._controller.delete(name, deadline))
+
+
+class AlterTopicsHandler(_AdminHandler):
+    """Answers when the change is in effect here."""
+
+    api = "alter_topics"
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises nothing; see `_each`."""
+        message = cast(AlterTopicsRequest, request.message)
+        deadline = _deadline(message.timeout_ms)
+        return await self._each(
+            message.topics,
+            lambda topic: topic.name,
+            lambda topic: self._controller.alter(topic, deadline, dry_run=message.validate_only),
+        )
+
+
+def _deadline(timeout_ms: int) -> float:
+    return asyncio.get_running_loop().time() + timeout_ms / 1000
+
+
+class Change(NamedTuple):
+    """What became of a topic."""
+
+    topic_id: int
+    partitions: int
+
+
+def check_strategies(configs: Mapping[str, str], partitions: int = MAX_PARTITIONS_PER_TOPIC) -> None:
+    """Raise `InvalidConfig` for a strategy that this broker does not know, and for one of a partition that a topic of
+    so many has not. `configs` are canonical."""
+    named: list[tuple[str, str, Registry[Any]]] = [
+        (key, configs[key], registry)
+        for key, registry in (
+            ("index.strategy", INDEX_STRATEGIES),
+            ("retention.strategy", RETENTION_STRATEGIES),
+            ("compaction.strategy", COMPACTION_STRATEGIES),
+            ("partitioner", PARTITIONERS),
+        )
+        if key in configs
+    ]
+    by_partition = strategies_of_partitions(configs.get("index.strategy.partitions", ""))
+    if by_partition and max(by_partition) >= partitions:
+        there = f"there is no partition {max(by_partition)}, the topic has {partitions}"
+        raise InvalidConfig(f"index.strategy.partitions: {there}")
+    named += [("index.strategy.partitions", name, INDEX_STRATEGIES) for name in by_partition.values()]
+    for key, name, registry in named:
+        try:
+            registry.get(name)
+        except InvalidConfig as error:
+            raise InvalidConfig(f"{key}: {error.message}") from None
+    try:
+        check_validator_names(configs.get("validators", ""))
+    except InvalidConfig as error:
+        raise InvalidConfig(f"validators: {error.message}") from None
+
+
+class TopicController:
+    """All methods raise `FlyqError`; a returned change is in effect on this broker."""
+
+    def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
+        self._context = context
+        self._partitions = partitions
+        self._proposer = Proposer(context)
+        self._serving = ServingWait(context.broker_id, partitions, context.image, context.peer_calls)
+
+    async def create(self, wanted: NewTopic, deadline: float, *, dry_run: bool = False) -> Change:
+        """Make a topic; returns when all its partitions can be written, wherever they are led (M7)."""
+        image = self._context.image()
+        check_topic_name(wanted.name)
+        configs = normalize_config(wanted.configs)
+        check_strategies(configs, wanted.partitions)
+        command = CreateTopic(
+            name=wanted.name,
+            partitions=wanted.partitions,
+            replication_factor=wanted.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.brokers)),
+            configs=configs,
+            time_ms=self._context.wall_ms(),
+        )
+        if dry_run:
+            self._proposer.try_out(command)
+            return Change(0, wanted.partitions)
+        reply = await self._proposer.propose(command, deadline=deadline)
+        change = Change(reply["topic_id"], reply["partitions"])
+        await self._serving.wait(change.topic_id, change.partitions, deadline)
+        return change
+
+    async def delete(self, name: str, deadline: float) -> Change:
+        """Delete a topic; returns when its partitions are no longer served here."""
+        topic = await self._changeable(name, deadline)
+        await self._proposer.propose(DeleteTopic(topic.topic_id, self._context.wall_ms()), deadline=deadline)
+        ids = [p.id for p in topic.partitions]
+        await self._partitions.wait_until_gone(ids, _left(deadline))
+        self._context.metrics.forget_topic(name)
+        return Change(topic.topic_id, len(ids))
+
+    async def alter(self, wanted: TopicAlteration, deadline: float, *, dry_run: bool = False) -> Change:
+        """Change configuration and partition count. Everything is tried first; only then is anything proposed, the
+        partitions before the configuration, which can then fail only if the topic is deleted meanwhile."""
+        topic = await self._changeable(wanted.name, deadline)
+        count = wanted.partitions or len(topic.partitions)
+        configs = normalize_config(wanted.set_configs)
+        check_strategies(configs, count)
+        commands: list[Command] = []
+        if wanted.partitions:
+            commands.append(AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions)))
+        if wanted.set_configs or wanted.remove_configs:
+            commands.append(AlterTopicConfigs(topic.topic_id, configs, list(wanted.remove_configs)))
+        if not commands:
+            raise InvalidRequest(f"nothing to change for topic {wanted.name!r}")
+        for command in commands:
+            self._proposer.try_out(command)
+        if not dry_run:
+            for command in commands:
+                await self._proposer.propose(command, deadline=deadline)
+            await self._partitions.wait_applied(_left(deadline))
+            await self._serving.wait(topic.topic_id, count, deadline)
+        return Change(topic.topic_id, count)
+
+    # -- parts --------------------------------------------------------------------------------------------
+
+    async def _changeable(self, name: str, deadline: float) -> TopicState:
+        """The topic, also when another broker was told of it a moment ago."""
+        check_topic_name(name)
+        check_changeable(name)
+        topic = self._context.image().topic(name)
+        if topic is None:
+            await self._proposer.refresh(deadline)
+            topic = self._context.image().topic(name)
+        if topic is None:
+            raise UnknownTopic(f"there is no topic {name!r}")
+        return topic
+
+
+def _left(deadline: float) -> float:
+    return max(0.0, deadline - asyncio.get_running_loop().time())

@@ -1,0 +1,144 @@
+"""Calls that change something, noted with who made them and what came of them. They pass through unchanged."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
+from flyq.model.messages.core import TopicAlteration
+from flyq.model.messages.security import AlterAclsRequest
+from flyq.model.names import group_text
+from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult
+from flyq.model.security import ANONYMOUS, Acl
+from flyq.security.audit.log import CHANGE, DENIED, Event
+
+_NAMED = 5
+
+
+class AuditPolicy(NamedTuple):
+    """`subjects` names what a request changes, without revealing secrets. If None, only denials are recorded."""
+
+    subjects: Callable[[Any, MetadataImage], Iterable[str]] | None
+
+
+DENIALS_ONLY = AuditPolicy(None)
+"""The audit policy of reads and of producer and consumer traffic."""
+NAME_ONLY = AuditPolicy(lambda message, image: ())
+TOPICS = AuditPolicy(lambda message, image: map(_topic, message.topics))
+PARTITIONS = AuditPolicy(lambda message, image: [_partition(ref, image) for ref in message.partitions])
+GROUP = AuditPolicy(lambda message, image: [group_text(message.group)])
+GROUPS = AuditPolicy(lambda message, image: map(group_text, message.groups))
+CONFIGS = AuditPolicy(lambda message, image: _settings(message.set_configs, message.remove_configs))
+USERS = AuditPolicy(lambda message, image: [f"{item.change} {item.name}" for item in message.users])
+TOKENS = AuditPolicy(
+    lambda message, image: [f"{item.change} {item.token_id} of {item.user}" for item in message.tokens]
+)
+ACLS = AuditPolicy(lambda message, image: _rules(message))
+QUOTA = AuditPolicy(lambda message, image: [message.subject, *_settings(message.set_limits, message.remove_limits)])
+RECOVERY = AuditPolicy(
+    lambda message, image: [
+        f"{_partition(message, image)} from broker {message.broker_id}: {message.reason or 'no reason given'}"
+    ]
+)
+
+
+class Auditor:
+    """Passes events to the audit log (`write`), and changes also to the dashboard (`publish`: text, client)."""
+
+    def __init__(
+        self, image: Callable[[], MetadataImage], write: Callable[[Event], None], publish: Callable[[str, str], None]
+    ) -> None:
+        self._image = image
+        self._write = write
+        self._publish = publish
+
+    def denied(self, peer: Peer, operation: str, error: FlyqError) -> None:
+        """Record that a request, or one of its items, was not authorized."""
+        if isinstance(error, NotAuthorized):
+            self._write(Event(DENIED, peer.principal, peer.remote, operation, error.message))
+
+    def audited(self, operation: str, policy: AuditPolicy, handler: ServiceHandler) -> ServiceHandler:
+        """Wrap `handler` so that each call except a dry run is recorded with its outcome."""
+        subjects = policy.subjects
+        if subjects is None:
+            return handler
+
+        def handle(request: ServiceRequest) -> ServiceResult:
+            message = request.message
+            if getattr(message, "validate_only", False) or getattr(message, "dry_run", False):
+                return handler(request)
+            record = partial(self._changed, request.peer, operation, [*subjects(message, self._image())])
+            try:
+                result = handler(request)
+            except FlyqError as error:
+                record(error.message)
+                raise
+            if result is not None and not isinstance(result, Reply):
+                return _record_later(result, record)
+            record(_outcome(result))
+            return result
+
+        return handle
+
+    def _changed(self, peer: Peer, operation: str, subjects: Sequence[str], outcome: str) -> None:
+        what = operation.replace("_", " ")
+        self._write(Event(CHANGE, peer.principal, peer.remote, f"{what} {', '.join(subjects)}".rstrip(), outcome))
+        # Clients choose their own ids, so one is shown only without an authenticated principal.
+        name = peer.principal if peer.principal != ANONYMOUS else peer.client_id or peer.principal
+        who = f"{name} at {peer.remote}" if peer.remote else name
+        self._publish(f"{what} {_some(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), who)
+
+
+async def _record_later(result: Awaitable[Reply | None], record: Callable[[str], None]) -> Reply | None:
+    try:
+        reply = await result
+    except FlyqError as error:
+        record(error.message)
+        raise
+    record(_outcome(reply))
+    return reply
+
+
+def _topic(topic: Any) -> str:
+    if not isinstance(topic, TopicAlteration):
+        return topic if isinstance(topic, str) else str(topic.name)
+    changes = _settings(topic.set_configs, topic.remove_configs)
+    changes += [f"{topic.partitions} partitions"] if topic.partitions else []
+    return f"{topic.name} ({', '.join(changes)})"
+
+
+def _settings(changed: Mapping[str, object], removed: Sequence[str]) -> list[str]:
+    return [f"{key}={value}" for key, value in changed.items()] + [f"{key} removed" for key in removed]
+
+
+def _rules(message: AlterAclsRequest) -> list[str]:
+    changes = [] if message.enabled is None else ["enforced" if message.enabled else "not enforced"]
+    for sign, acls in (("+", message.add), ("-", message.remove)):
+        changes += [f"{sign} {Acl(*msgspec.structs.astuple(acl))}" for acl in acls]
+    return changes
+
+
+def _partition(ref: Any, image: MetadataImage) -> str:
+    topic = image.topic_by_id(ref.topic_id)
+    return f"{topic.name if topic is not None else ref.topic_id}-{ref.partition}"
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
+
+
+def _outcome(reply: Reply | None) -> str:
+    """Empty = done; else the first error of an item."""
+    message: Any = reply.message if reply is not None else None
+    results = [message, *(getattr(message, "topics", None) or getattr(message, "partitions", None) or [])]
+    for more in ("groups", "users", "tokens"):
+        results += getattr(message, more, None) or []
+    for result in results:
+        if getattr(result, "error", 0):
+            return error_from_code(result.error, result.message).message
+    return ""

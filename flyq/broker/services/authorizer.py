@@ -1,0 +1,250 @@
+"""Enforces the table of rights in front of all handlers, for every door alike (`flyq.security.authz.permissions`).
+
+What is not allowed never reaches a handler: a request is refused, or goes on without the items that are not allowed,
+and these are answered here. While access control is off, all this costs one look.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Protocol, cast
+
+from msgspec.structs import replace
+
+from flyq.broker.groups.offsets_topic import name_of_id, topic_names
+from flyq.broker.services.produce import check_sizes, cut_payload, joined
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
+from flyq.model.messages.core import FetchRequest, Message, ProduceRequest, error_fields
+from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
+from flyq.model.security import ANONYMOUS, CLUSTER, Operation, ResourceKind, SecurityView
+from flyq.security.authz.authorizer import Authorizer, covers
+from flyq.security.authz.permissions import Each, Listing, Need, Permission
+
+MAX_GRANTED = 100_000
+"""Topics that are remembered as allowed, of all principals and APIs together; some 60 bytes each."""
+
+
+class Protected(Protocol):
+    """The part of a `ServiceOperation` that authorization uses."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def permission(self) -> Permission: ...
+
+    @property
+    def response(self) -> type[Message]: ...
+
+
+class RequestAuthorizer:
+    """Checks requests against the ACLs of the latest metadata."""
+
+    def __init__(
+        self,
+        image: Callable[[], MetadataImage],
+        metrics: BrokerMetrics,
+        denied: Callable[[Peer, str, FlyqError], None],
+    ) -> None:
+        """`denied` is called with the client, the operation name and the error of every denial."""
+        self._image = image
+        self._denied = denied
+        self._metrics = metrics
+        self._authorizer = Authorizer(lambda: image().security)
+        self._granted: dict[tuple[str, tuple[Operation, ...], str], set[int]] = {}
+        self._granted_by: SecurityView | None = None
+        self._granted_count = 0
+
+    def authorize(
+        self, operation: Protected, request: ServiceRequest, handle: ServiceHandler, remote: bool = False
+    ) -> ServiceResult:
+        """Pass the permitted part of the request to `handle`. Raises `NotAuthorized`.
+
+        `remote`: another broker executes the whole request, and filters its items.
+        """
+        view = self._image().security
+        if not view.enabled:
+            return handle(request)
+        if view is not self._granted_by or self._granted_count > MAX_GRANTED:
+            self._granted, self._granted_by, self._granted_count = {}, view, 0
+        peer = request.peer
+        granted = self._granted.get((peer.principal, peer.scopes, operation.name))
+        if granted is not None:
+            for item in cast(Any, request.message).partitions:
+                if item.topic_id not in granted:
+                    break
+            else:
+                return handle(request)
+        return self._evaluate(operation, request, handle, remote)
+
+    def _evaluate(
+        self, operation: Protected, request: ServiceRequest, handle: ServiceHandler, remote: bool
+    ) -> ServiceResult:
+        permission = operation.permission
+        try:
+            self._check_whole(request, permission)
+            # scopes stay here, and all questions to others need this one
+            if remote and not _in_scope(request.peer, Operation.DESCRIBE):
+                raise NotAuthorized("the token is not good for looking at the cluster")
+        except FlyqError as error:
+            self._denied(request.peer, operation.name, error)
+            raise
+        if remote:
+            return handle(request)
+        if permission.listing is not None:
+            return self._listed(request, permission, permission.listing, handle)
+        if permission.each is None:
+            return handle(request)
+        refused = self._refused_items(operation, request, permission.each)
+        if refused:
+            return self._without(operation, request, permission.each, refused, handle)
+        if permission.each.by_topic and permission.whole is None:
+            self._remember(operation, request)
+        return handle(request)
+
+    def _remember(self, operation: Protected, request: ServiceRequest) -> None:
+        """Producing and fetching ask the same again and again: until a rule changes the answer is one look-up."""
+        peer = request.peer
+        granted = self._granted.setdefault((peer.principal, peer.scopes, operation.name), set())
+        before = len(granted)
+        granted.update(item.topic_id for item in cast(Any, request.message).partitions)
+        self._granted_count += 1 + len(granted) - before
+
+    def can_describe(self, peer: Peer, kind: ResourceKind, name: str) -> bool:
+        """May it know of this group or user? For handlers that list them."""
+        return not self._image().security.enabled or self._allows(peer, Operation.DESCRIBE, kind, name)
+
+    def require(self, operation: str, request: ServiceRequest, needs: Iterable[Need]) -> None:
+        """For handlers that know of more than a request names. Raises `NotAuthorized`."""
+        error = self._refusal(request.peer, needs) if self._image().security.enabled else None
+        if error is not None:
+            self._denied(request.peer, operation, error)
+            raise error
+
+    # -- decisions ----------------------------------------------------------------------------------------
+
+    def _allows(self, peer: Peer, operation: Operation, kind: ResourceKind, name: str) -> bool:
+        """A token may be good for less than its principal."""
+        return _in_scope(peer, operation) and self._authorizer.allows(peer.principal, operation, kind, name)
+
+    def _refusal(self, peer: Peer, needs: Iterable[Need]) -> FlyqError | None:
+        """Why one of these is not allowed; None = all are."""
+        for operation, kind, named in needs:
+            name: str | None = name_of_id(self._image(), named) if isinstance(named, int) else named
+            if name is None:
+                return UnknownTopicId(f"there is no topic of id {named}")
+            if not self._allows(peer, operation, kind, name):
+                # ids are small numbers: who tries them all must not learn the names of topics that he may not see
+                hidden = isinstance(named, int) and not self._allows(peer, Operation.DESCRIBE, kind, name)
+                return NotAuthorized(
+                    f"{_who(peer, operation)} may not {operation} {kind} {f'of id {named}' if hidden else name[:300]}",
+                    {"operation": str(operation), "kind": str(kind)},
+                )
+        return None
+
+    def _check_whole(self, request: ServiceRequest, permission: Permission) -> None:
+        peer = request.peer
+        if peer.principal == ANONYMOUS and not self._authorizer.knows_anonymous():
+            raise NotAuthorized("this cluster asks who you are: log in first")
+        if permission.somewhere is not None:
+            operation, kind = permission.somewhere
+            if not (_in_scope(peer, operation) and self._authorizer.somewhere(peer.principal, operation, kind)):
+                raise NotAuthorized(f"{_who(peer, operation)} may not {operation} any {kind}")
+        error = None if permission.whole is None else self._refusal(peer, permission.whole(request.message))
+        if error is not None:
+            raise error
+
+    def _refused_items(self, operation: Protected, request: ServiceRequest, each: Each) -> dict[int, FlyqError]:
+        """Place in the list -> why not. Neighbours of one topic are judged once."""
+        refused: dict[int, FlyqError] = {}
+        before: Any = None
+        error: FlyqError | None = None
+        for at, item in enumerate(getattr(request.message, each.items)):
+            needs = each.needs(item)
+            if needs != before:
+                before, error = needs, self._refusal(request.peer, needs)
+                if error is not None:
+                    self._denied(request.peer, operation.name, error)
+            if error is not None:
+                refused[at] = error
+                self._metrics.item_error(operation.name, error.code)
+        return refused
+
+    # -- requests that are allowed in part ----------------------------------------------------------------
+
+    def _without(
+        self,
+        operation: Protected,
+        request: ServiceRequest,
+        each: Each,
+        refused: Mapping[int, FlyqError],
+        handle: ServiceHandler,
+    ) -> ServiceResult:
+        """The answer to the rest, with the refusals in their places."""
+        message: Any = request.message
+        items = getattr(message, each.items)
+        places = [at for at in range(len(items)) if at not in refused]
+        results = {at: each.refused(items[at], error_fields(error)) for at, error in refused.items()}
+        if getattr(message, "acks", None) == 0:
+            raise next(iter(refused.values()))  # there is no answer to say it in, so nothing is done
+
+        def whole(reply: Reply) -> Reply:
+            given = iter(getattr(reply.message, each.answers))
+            merged = [results[at] if at in results else next(given) for at in range(len(items))]
+            return replace(reply, message=replace(reply.message, **{each.answers: merged}))
+
+        if not places:
+            return Reply(operation.response(**{each.answers: [results[at] for at in range(len(items))]}))
+        changes: dict[str, Any] = {each.items: [items[at] for at in places]}
+        payload = request.payload
+        if isinstance(message, ProduceRequest):
+            check_sizes(message, payload)
+            payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
+        elif isinstance(message, FetchRequest):
+            changes["max_wait_ms"] = 0  # an error is told at once
+        rest = replace(request, message=replace(message, **changes), payload=payload)
+        return map_reply(handle(rest), whole)
+
+    # -- listings -----------------------------------------------------------------------------------------
+
+    def _listed(
+        self, request: ServiceRequest, permission: Permission, listing: Listing, handle: ServiceHandler
+    ) -> ServiceResult:
+        message: Any = request.message
+        peer = request.peer
+        if message.topics is None and getattr(message, "partitions", None) is None:
+            image = self._image()
+            names = list(image.topics) if listing.refused is None else topic_names(image)
+            seen = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
+            if len(seen) < len(names):
+                request = replace(request, message=replace(message, topics=seen))
+        result = handle(request)
+        if message.topics is not None and listing.refused is not None:
+            result = map_reply(result, lambda reply: self._named(peer, reply, listing))
+        if permission.operators and not self._allows(peer, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER):
+            result = map_reply(result, lambda reply: _emptied(reply, permission.operators))
+        return result
+
+    def _named(self, peer: Peer, reply: Reply, listing: Listing) -> Reply:
+        """Whether there is a topic that may not be described, nobody can tell from this."""
+        assert listing.refused is not None
+        topics = []
+        for topic in cast(Any, reply.message).topics:
+            error = self._refusal(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
+            topics.append(topic if error is None else listing.refused(topic.name, error_fields(error)))
+        return replace(reply, message=replace(reply.message, topics=topics))
+
+
+def _in_scope(peer: Peer, operation: Operation) -> bool:
+    return not peer.scopes or any(covers(scope, operation) for scope in peer.scopes)
+
+
+def _who(peer: Peer, operation: Operation) -> str:
+    """Whose rights were too few: rules of the principal are no help where it is the token."""
+    return peer.principal if _in_scope(peer, operation) else f"this token of {peer.principal}"
+
+
+def _emptied(reply: Reply, field: str) -> Reply:
+    return replace(reply, message=replace(reply.message, **{field: []}))

@@ -1,0 +1,219 @@
+"""What handlers need of the rest of the broker, as narrow protocols: a handler can be tried against small fakes.
+
+All partitions that this broker serves: those of topics, and those of `__consumer_offsets`, which it has whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Executor
+from typing import Any, Protocol, TypeAlias
+
+import msgspec
+from msgspec import field
+
+from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.broker.cluster.control_plane import Bounded
+from flyq.broker.cluster.raft_view import RaftView
+from flyq.broker.groups.offsets_logs import OffsetsLogs
+from flyq.broker.services.admin.partition_health import Lags
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.host.filesystem import Buffer
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MAX_FETCH_BYTES
+from flyq.model.topic_config import TopicConfig
+from flyq.raft.interfaces import Consensus
+from flyq.records.header import BatchHeader
+from flyq.replica.maintenance.compactor import Compactor
+from flyq.replica.maintenance.secondary import SecondaryIndexes
+from flyq.security.validation.isolation import Isolation
+from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
+from flyq.storage.segment.details import SegmentDetails
+
+Batches: TypeAlias = list[tuple[int, BatchHeader]]
+
+
+class Appended(Protocol):
+    """Where a produce request's records went."""
+
+    @property
+    def base_offset(self) -> int: ...
+
+    @property
+    def next_offset(self) -> int: ...
+
+    @property
+    def offsets(self) -> Sequence[int]: ...
+
+
+class Read(Protocol):
+    """Whole batches and the offset behind them."""
+
+    @property
+    def data(self) -> Buffer: ...
+
+    @property
+    def next_offset(self) -> int: ...
+
+
+class ServedPartition(Protocol):
+    """A partition as handlers use it; `flyq.replica.partition.Partition` is the real one."""
+
+    id: PartitionId
+    topic: str
+
+    @property
+    def damage(self) -> str:
+        """Why reads of some offsets fail, or why nothing is served; empty = no damage."""
+
+    @property
+    def config(self) -> TopicConfig: ...
+
+    @property
+    def leader_epoch(self) -> int: ...
+
+    @property
+    def high_watermark(self) -> int: ...
+
+    @property
+    def log_start_offset(self) -> int: ...
+
+    @property
+    def log_end_offset(self) -> int: ...
+
+    def produce(
+        self, data: memoryview, batches: Batches, acks: int, leader_epoch: int
+    ) -> Appended | asyncio.Future[Any]: ...
+
+    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int) -> Read | asyncio.Future[Any]: ...
+
+    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]: ...
+
+    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]: ...
+
+    async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None: ...
+
+    async def delete_records(self, before_offset: int) -> int: ...
+
+    def describe(self) -> LogDescription: ...
+
+    async def segment_details(self, seconds: float) -> Mapping[int, SegmentDetails]: ...
+
+    def index_state(self) -> IndexState: ...
+
+    async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]: ...
+
+    def rebuild_indexes(self) -> int: ...
+
+    @property
+    def lease_held(self) -> bool: ...
+
+    def latest_offset(self) -> int: ...
+
+
+class Partitions(Protocol):
+    """The partitions that this broker serves; `flyq.replica.manager.PartitionManager` is the real one."""
+
+    @property
+    def offline(self) -> Mapping[PartitionId, FlyqError]: ...
+
+    @property
+    def partitions(self) -> Iterable[ServedPartition]: ...
+
+    def get(self, partition_id: PartitionId) -> ServedPartition: ...
+
+    def local(self, partition_id: PartitionId) -> ServedPartition: ...
+
+    async def wait_applied(self, timeout: float) -> None: ...
+
+    async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
+
+    async def wait_until_gone(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
+
+
+class AllPartitions:
+    """See `services.Partitions`."""
+
+    def __init__(self, topics: Partitions, offsets: OffsetsLogs) -> None:
+        self._topics = topics
+        self._offsets = offsets
+
+    @property
+    def offline(self) -> Mapping[PartitionId, FlyqError]:
+        """Of topics."""
+        return self._topics.offline
+
+    @property
+    def partitions(self) -> Iterable[ServedPartition]:
+        """Of topics."""
+        return self._topics.partitions
+
+    def get(self, partition_id: PartitionId) -> ServedPartition:
+        """See `Partitions.get`, and `OffsetsLogs.get`."""
+        return self._offsets.get(partition_id) or self._topics.get(partition_id)
+
+    def local(self, partition_id: PartitionId) -> ServedPartition:
+        """See `Partitions.local`, and `OffsetsLogs.get`."""
+        return self._offsets.get(partition_id) or self._topics.local(partition_id)
+
+    async def wait_applied(self, timeout: float) -> None:
+        """See `Partitions`."""
+        await self._topics.wait_applied(timeout)
+
+    async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
+        """See `Partitions`."""
+        await self._topics.wait_until_serving(partition_ids, timeout)
+
+    async def wait_until_gone(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
+        """See `Partitions`."""
+        await self._topics.wait_until_gone(partition_ids, timeout)
+
+
+class BrokerContext(msgspec.Struct):
+    """What every service needs. `image` returns the latest applied metadata."""
+
+    broker_id: int
+    image: Callable[[], MetadataImage]
+    metrics: BrokerMetrics
+    wall_ms: Callable[[], int]
+
+
+class ClusterContext(BrokerContext):
+    """For services that describe the cluster or change its metadata."""
+
+    cluster_id: str
+    consensus: Consensus
+    advertised: tuple[str, int] | None = None
+    topic_defaults: dict[str, str] = {}
+    make_room: Callable[[], bool] = lambda: False
+    """Releases the reserve of a full disk for commands that free space (S7). Blocks."""
+    raft: RaftView | None = None
+    """None on a standalone broker, as are `peer_calls` and `bounded`."""
+    peer_calls: Calls | None = None
+    bounded: Callable[[float], Bounded] | None = None
+
+    def within(self, deadline: float | None) -> Bounded:
+        """Return consensus for a request that ends at `deadline` (event loop time)."""
+        return self.consensus if self.bounded is None or deadline is None else self.bounded(deadline)
+
+
+class LogContext(BrokerContext):
+    """For services that use this broker's replicas. `workers` run CPU-bound and blocking work."""
+
+    partitions: Partitions
+    workers: Executor
+    answer_allowance: Callable[[], int] = lambda: MAX_FETCH_BYTES
+    """The bytes that one response may have now."""
+    secondary: SecondaryIndexes | None = None
+    compactor: Compactor | None = None
+    health: Callable[[], list[str]] = list
+    """The reasons why the broker is unhealthy."""
+    follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
+    """Empty for partitions that this broker does not lead."""
+    when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
+    """See `FlushWatch.add`."""
+    isolation: Isolation = field(default_factory=Isolation)
+    """Runs third-party validators."""

@@ -1,0 +1,85 @@
+"""The entry point of every protocol adapter: applies an operation's policies and calls its handler.
+
+The order is rate quotas, ACLs, audit, creation quotas, handler, so a change that exceeds its quota is audited too.
+No task is created here: an operation that can complete immediately returns its reply synchronously.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from flyq.broker.groups.driver import GroupDriver
+from flyq.broker.services.admin.security import SecurityHandlers
+from flyq.broker.services.audit import Auditor
+from flyq.broker.services.authorizer import RequestAuthorizer
+from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.fetch import FetchHandler
+from flyq.broker.services.groups import GroupDirectory
+from flyq.broker.services.operations import OPERATIONS, Dependencies, ServiceOperation
+from flyq.broker.services.quotas import charge_rates, limited
+from flyq.model.errors import NotAuthorized, UnknownApi
+from flyq.model.messages.core import Message
+from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
+from flyq.security.quotas import Quotas
+
+
+class BrokerServices:
+    """The operations of one broker. Handlers are reachable only through `execute`."""
+
+    def __init__(
+        self,
+        cluster: ClusterContext,
+        logs: LogContext,
+        quotas: Quotas,
+        auditor: Auditor,
+        groups: GroupDriver | None = None,
+        describe_broker: ServiceHandler | None = None,
+        describe_history: ServiceHandler | None = None,
+    ) -> None:
+        self._quotas = quotas
+        self._now = asyncio.get_running_loop().time
+        self._fetch = FetchHandler(logs)
+        authorizer = self._authorizer = RequestAuthorizer(cluster.image, cluster.metrics, auditor.denied)
+        directory, security = GroupDirectory(cluster, groups), SecurityHandlers(cluster, authorizer.can_describe)
+        dependencies = Dependencies(
+            cluster, logs, directory, authorizer, self._fetch, security, describe_broker, describe_history
+        )
+        self._handlers: dict[type[Message], tuple[ServiceOperation, ServiceHandler]] = {}
+        for operation in OPERATIONS.values():
+            handler = operation.handler(dependencies)
+            if handler is not None:
+                handler = limited(operation.quota, handler, quotas, cluster.image, self._now)
+                self._handlers[operation.request] = operation, auditor.audited(operation.name, operation.audit, handler)
+
+    def execute(
+        self, request: ServiceRequest, forward: ServiceHandler | None = None, remote: bool = False
+    ) -> ServiceResult:
+        """Run an operation on behalf of `request.peer`. Call it on the event loop; records are appended in call order.
+
+        Args:
+            request: The client and the arguments, which the adapter has checked against the limits of their types.
+            forward: Receives the authorized part of the request instead of the handler, and passes it to `execute`
+                on the brokers that it concerns.
+            remote: `forward` sends the whole request to one named broker.
+
+        Returns:
+            The reply, None if there is none (acks=0), or an awaitable of either, which must be awaited.
+
+        Raises:
+            FlyqError: The whole request failed. Errors of single items are in the reply.
+        """
+        if not request.peer.principal:
+            raise NotAuthorized("the request has no principal")
+        try:
+            operation, handler = self._handlers[type(request.message)]
+        except KeyError:
+            raise UnknownApi(f"this broker has no operation for {type(request.message).__name__}") from None
+        if request.metered or not self._quotas.is_set:
+            return self._authorizer.authorize(operation, request, forward or handler, remote)
+        authorized = partial(self._authorizer.authorize, operation, handle=forward or handler, remote=remote)
+        return charge_rates(operation.quota, authorized, self._quotas, request, self._now)
+
+    def stop(self) -> None:
+        """Complete all waiting fetches."""
+        self._fetch.stop()

@@ -1,0 +1,411 @@
+"""fetch (7): whole batches below the high watermark (C1), from several partitions, now or when there are enough.
+
+One partition with data in memory is answered in the call itself. Otherwise a `WaitingFetch` reads partition after
+partition (a cold read waits for its worker), and when that is too little it sleeps until a high watermark moves, the
+time is over or a partition fails: nothing polls. Payload buffers go to the socket as they were read.
+
+Bounds: an answer has at most `max_bytes` and one batch more; a sleeper holds no data; sleepers that wake together
+read one after the other, each after the answers before it are on their way; and while too much waits for peers who do
+not read, answers hold no records at all (the client asks again).
+
+fetch (7) with `backwards`: whole batches that come right before an offset.
+
+One fetch that is not answered at once: it reads its partitions, or sleeps until that is worth while.
+
+States: reading (a cold read goes on when its worker is done), sleeping (watches on partitions, one timer), woken (it
+waits for its turn to read), done. A sleeper holds no data, only how much there was; the answer reads it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any, cast
+
+from flyq.broker.services.context import LogContext, Read, ServedPartition
+from flyq.broker.services.partition_errors import refusal
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
+from flyq.model.messages.core import NO_EPOCH, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.request import Reply, ServiceRequest
+
+_API = "fetch"
+_PRESSED = 64 * KIB
+"""An allowance this small says that the memory for answers is used up."""
+_BYTES_PER_TURN = MIB
+_COST_OF_A_LOOK = 8 * KIB
+"""One turn of the event loop gives sleepers about 1 MiB, or 128 looks."""
+
+MAX_WAIT_MS = 60_000
+"""A longer `max_wait_ms` is cut to this: an idle consumer asks again once a minute."""
+MAX_MIN_BYTES = MIB
+"""A larger `min_bytes` is cut to this: what a sleeper has counted is read a second time for its answer."""
+_PRESSED_SECONDS = 0.2
+"""Without room for answers, one waits that long for it before it goes out empty."""
+
+
+class FetchHandler:
+    """A reply at once, or a future of it."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._partitions = context.partitions
+        self._metrics = context.metrics
+        self.sleeping: set[WaitingFetch] = set()
+        self._awake: deque[WaitingFetch] = deque()
+        self._pump: asyncio.Handle | None = None
+
+    def stop(self) -> None:
+        """Answer everybody who sleeps, with nothing: there is another broker, or a next start."""
+        for fetch in list(self.sleeping):
+            fetch.answer_empty()
+
+    def is_pressed(self) -> bool:
+        """Too many bytes wait for peers who do not read: no more are added."""
+        return self._context.answer_allowance() <= _PRESSED
+
+    def wake(self, fetch: WaitingFetch) -> None:
+        """Let a sleeper read again, soon."""
+        self._awake.append(fetch)
+        if self._pump is None:
+            self._pump = asyncio.get_running_loop().call_soon(self._let_read)
+
+    def _let_read(self) -> None:
+        self._pump = None
+        done = 0
+        while self._awake and done < _BYTES_PER_TURN:
+            done += self._awake.popleft().read_again() + _COST_OF_A_LOOK
+        if self._awake:
+            # answers given in this turn reach their connections before the next
+            self._pump = asyncio.get_running_loop().call_soon(self._let_read)
+
+    def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None]:
+        """Errors of single partitions are in the reply."""
+        message = cast(FetchRequest, request.message)
+        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
+        if message.backwards:
+            return asyncio.ensure_future(fetch_backwards(self, message, max_bytes))
+        if max_bytes <= _PRESSED and self.is_pressed():
+            return WaitingFetch(self, message, max_bytes).start_pressed()
+        if len(message.partitions) == 1:
+            return self._one(message, message.partitions[0], max_bytes)
+        return WaitingFetch(self, message, max_bytes).start()
+
+    def _one(
+        self, message: FetchRequest, wanted: FetchPartition, max_bytes: int
+    ) -> Reply | asyncio.Future[Reply | None]:
+        """The hot path, and the way to the general one when it takes more than a look into memory."""
+        try:
+            partition = self.partition(wanted)
+            result = partition.read(
+                wanted.offset, min(max_bytes, wanted.max_bytes), wanted.leader_epoch, wanted.last_epoch
+            )
+        except FlyqError as error:
+            return Reply(FetchResponse([self.failed(wanted, error)]))
+        if isinstance(result, asyncio.Future):
+            return WaitingFetch(self, message, max_bytes).start((partition, result))
+        data = result.data
+        size = len(data)
+        if message.max_wait_ms and (not size or size < message.min_bytes):
+            return WaitingFetch(self, message, max_bytes).start((partition, result))
+        return Reply(FetchResponse([self.found(wanted, partition, size)]), (data,) if size else ())
+
+    def found(self, wanted: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
+        """The result of a partition that could be read."""
+        self._metrics.topic(partition.topic).sent_bytes.value += size
+        return FetchResult(
+            topic_id=wanted.topic_id,
+            partition=wanted.partition,
+            size=size,
+            high_watermark=partition.high_watermark,
+            log_start_offset=partition.log_start_offset,
+            lease=partition.lease_held,
+        )
+
+    def failed(self, wanted: FetchPartition, error: FlyqError) -> FetchResult:
+        """The result of one that could not."""
+        self._metrics.item_error(_API, error.code)
+        if isinstance(error, CorruptLog | CorruptBatch):
+            self._metrics.corrupt_batches.value += 1
+        fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
+        return FetchResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
+
+    def partition(self, wanted: FetchPartition) -> ServedPartition:
+        """Raises as `PartitionManager.get`."""
+        partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
+        return partition
+
+
+async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply:
+    """One partition after the other, at once: what was written before is there already. Partitions for which there is
+    no room any more get nothing; the first always has a batch, if there is one."""
+    results: list[FetchResult] = []
+    payload: list[Buffer] = []
+    left = max_bytes
+    for wanted in message.partitions:
+        try:
+            partition = handler.partition(wanted)
+            if handler.is_pressed():
+                raise BrokerBusy("too many answers wait for clients that do not read; retry with backoff")
+            found: list[Buffer] = []
+            if left > 0:
+                found = await partition.read_backwards(wanted.offset, min(left, wanted.max_bytes), wanted.leader_epoch)
+            size = sum(map(len, found))
+            results.append(handler.found(wanted, partition, size))
+        except FlyqError as error:
+            results.append(handler.failed(wanted, error))
+            continue
+        payload += found
+        left -= size
+    return Reply(FetchResponse(results), payload)
+
+
+class _Slot:
+    """One partition of a fetch: where it is read next, and what was read so far."""
+
+    __slots__ = ("error", "next_offset", "partition", "pieces", "size", "wanted")
+
+    def __init__(self, wanted: FetchPartition) -> None:
+        self.wanted = wanted
+        self.partition: ServedPartition | None = None
+        self.next_offset = wanted.offset
+        self.pieces: list[Buffer] = []
+        self.size = 0
+        self.error: FlyqError | None = None
+
+
+class WaitingFetch:
+    """One fetch that is not answered at once. States: reading (`_at` is the slot), sleeping (`_watches`), done."""
+
+    def __init__(self, handler: FetchHandler, message: FetchRequest, max_bytes: int) -> None:
+        self._handler = handler
+        self._slots = [_Slot(wanted) for wanted in message.partitions]
+        self._max_bytes = max_bytes
+        self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
+        self._loop = asyncio.get_running_loop()
+        self._reply: asyncio.Future[Reply | None] = self._loop.create_future()
+        self._total = 0
+        self._dropped = False  # what was read before sleeping is no longer here ...
+        self._final = False  # ... and is being read again, to be answered
+        self._failed = False
+        self._over = False  # the time is over
+        self._reading = False
+        self._watches: list[Callable[[], None]] = []
+        self._woken = False
+        self._pressed = False
+        self._timer: asyncio.TimerHandle | None = None
+        wait = min(message.max_wait_ms, MAX_WAIT_MS)
+        if wait:
+            self._timer = self._loop.call_later(wait / 1000, self._time_over)
+        else:
+            self._over = True
+
+    def start(
+        self, first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None
+    ) -> Reply | asyncio.Future[Reply | None]:
+        """The reply, if it is there without waiting. `first`: the only partition, and what its first read gave."""
+        if first is not None:
+            self._slots[0].partition, result = first
+            self._reading = True
+            if not self._goes_on_later(0, result):
+                self._read_from(1)
+        else:
+            self._find_partitions()
+            self._read_from(0)
+        if not self._reply.done():
+            self._handler.sleeping.add(self)
+            self._reply.add_done_callback(self._clean_up)  # also when the caller gives up
+            return self._reply
+        self._clean_up(self._reply)
+        return cast(Reply, self._reply.result())
+
+    def start_pressed(self) -> Reply | asyncio.Future[Reply | None]:
+        """There is no room for records now: wait a little for it, or answer without any."""
+        self._find_partitions()
+        if self._failed or self._over:
+            self.answer_empty()
+            return cast(Reply, self._reply.result())
+        assert self._timer is not None
+        self._pressed = True
+        self._timer.cancel()
+        self._timer = self._loop.call_later(_PRESSED_SECONDS, self._time_over)
+        self._handler.sleeping.add(self)
+        self._reply.add_done_callback(self._clean_up)
+        return self._reply
+
+    def _find_partitions(self) -> None:
+        for slot in self._slots:
+            try:
+                slot.partition = self._handler.partition(slot.wanted)
+            except FlyqError as error:
+                self._fail(slot, error)
+
+    # -- reading ------------------------------------------------------------------------------------------
+
+    def _read_from(self, start: int) -> None:
+        """Read slots in order until the answer is full; a cold read continues here when it is done."""
+        self._reading = True
+        for at in range(start, len(self._slots)):
+            if self._total >= self._max_bytes and self._total:
+                break
+            slot = self._slots[at]
+            try:
+                result = self._read(slot)
+            except FlyqError as error:
+                self._fail(slot, error)
+                continue
+            if result is not None and self._goes_on_later(at, result):
+                return
+        self._reading = False
+        self._answer_or_sleep()
+
+    def _goes_on_later(self, at: int, result: Read | asyncio.Future[Any]) -> bool:
+        """Take what slot `at` gave; True when it is a cold read, which goes on by itself when it is done."""
+        if isinstance(result, asyncio.Future):
+            result.add_done_callback(lambda done: self._cold_done(at, done))
+            return True
+        self._take(self._slots[at], result)
+        return False
+
+    def _read(self, slot: _Slot) -> Read | asyncio.Future[Any] | None:
+        partition = slot.partition
+        room = self._room(slot)
+        if partition is None or slot.error is not None or (room <= 0 and slot.size):
+            return None
+        epoch = slot.wanted.last_epoch if not slot.size else NO_EPOCH
+        return partition.read(slot.next_offset, max(room, 0), slot.wanted.leader_epoch, epoch)
+
+    def _room(self, slot: _Slot) -> int:
+        return min(slot.wanted.max_bytes - slot.size, self._max_bytes - self._total)
+
+    def _cold_done(self, at: int, done: asyncio.Future[Any]) -> None:
+        if self._reply.done():
+            _forget(done)
+            return
+        error = None if done.cancelled() else done.exception()
+        if error is not None and not isinstance(error, FlyqError):
+            self._reply.set_exception(error)
+            return
+        if error is not None:
+            self._fail(self._slots[at], error)
+        elif not done.cancelled():
+            self._take(self._slots[at], done.result())
+        self._go_on(at + 1)
+
+    def _go_on(self, start: int) -> None:
+        """Read on outside the caller's call: a mistake of our own still gets him an answer."""
+        try:
+            self._read_from(start)
+        except Exception as error:
+            if self._reply.done():
+                raise
+            self._reply.set_exception(error)
+
+    def _take(self, slot: _Slot, result: Read) -> None:
+        size = len(result.data)
+        if size:
+            slot.pieces.append(result.data)
+            slot.size += size
+            slot.next_offset = result.next_offset
+            self._total += size
+
+    def _fail(self, slot: _Slot, error: FlyqError) -> None:
+        slot.error = error
+        self._failed = True
+
+    # -- sleeping -----------------------------------------------------------------------------------------
+
+    def _answer_or_sleep(self) -> None:
+        # a slot that is full would wake us at once, for nothing
+        watched = [slot for slot in self._slots if not slot.size or self._room(slot) > 0]
+        if self._final or not watched or self._failed or self._over or (self._total and self._total >= self._min_bytes):
+            self._answer()
+            return
+        for slot in watched:
+            assert slot.partition is not None  # else it failed
+            self._watches.append(slot.partition.when_readable(slot.next_offset, self._wake))
+        for slot in self._slots:
+            if slot.pieces:
+                slot.pieces = []
+                self._dropped = True
+
+    def _wake(self) -> None:
+        """A high watermark moved, a partition closed, or the time is over: one read for all that happens meanwhile."""
+        if not self._woken and not self._reply.done():
+            self._woken = True
+            self._handler.wake(self)
+
+    def read_again(self) -> int:
+        """Called in one's turn; returns the bytes that were read."""
+        self._woken = False
+        if self._reading or self._reply.done():
+            return 0
+        if self._handler.is_pressed():
+            self.answer_empty()
+            return 0
+        self._cancel_watches()
+        before = self._total
+        self._go_on(0)
+        return self._total - before if self._total >= before else self._total
+
+    def _time_over(self) -> None:
+        self._over = True
+        if self._total or self._pressed:
+            self._wake()
+        elif not self._reading and not self._reply.done():
+            self._answer()
+
+    def answer_empty(self) -> None:
+        """Whatever there is, the caller gets none of it now."""
+        self._final = True
+        self._forget_read()
+        if not self._reply.done():
+            self._answer()
+
+    # -- the answer ---------------------------------------------------------------------------------------
+
+    def _answer(self) -> None:
+        if self._dropped and not self._final:
+            self._read_again_from_the_start()
+            return
+        results, payload = [], []
+        for slot in self._slots:
+            if slot.error is not None and not slot.size:
+                results.append(self._handler.failed(slot.wanted, slot.error))
+                continue
+            assert slot.partition is not None
+            # what was read before a failure is good; the failure shows at the next fetch
+            results.append(self._handler.found(slot.wanted, slot.partition, slot.size))
+            payload.extend(slot.pieces)
+        self._reply.set_result(Reply(FetchResponse(results), payload))
+
+    def _read_again_from_the_start(self) -> None:
+        """A sleeper holds no data, only its size: now that it is enough, it is read as a whole."""
+        self._final = True
+        self._cancel_watches()
+        self._forget_read()
+        self._read_from(0)
+
+    def _forget_read(self) -> None:
+        self._total = 0
+        for slot in self._slots:
+            slot.size, slot.next_offset, slot.pieces = 0, slot.wanted.offset, []
+
+    def _cancel_watches(self) -> None:
+        for watch in self._watches:
+            watch()
+        self._watches.clear()
+
+    def _clean_up(self, _: asyncio.Future[Reply | None]) -> None:
+        self._cancel_watches()
+        self._handler.sleeping.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+def _forget(future: asyncio.Future[Any]) -> None:
+    """A cold read that nobody waits for: take its error, so that asyncio does not report it."""
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())

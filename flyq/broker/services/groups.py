@@ -1,0 +1,238 @@
+"""find_coordinator (20), group_heartbeat (21), remove_members (27): members of groups, at their coordinator (O4).
+
+offset_commit (22), offset_fetch (23): committed offsets, on any broker (O1, O2).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from functools import partial
+from typing import cast
+
+from flyq.broker.groups.driver import GroupDriver
+from flyq.broker.services.authorizer import RequestAuthorizer
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.metadata import brokers
+from flyq.broker.services.proposer import Proposer
+from flyq.groups.commits import Done
+from flyq.metadata.commands.commands import encode_command
+from flyq.metadata.commands.group_commands import Commit, CommittedOffset, CreateOffsetsTopic
+from flyq.metadata.image.group_image import (
+    NO_OFFSETS,
+    START_OFFSETS_LEVEL,
+    GroupsImage,
+    OffsetEntry,
+    OffsetsPartition,
+    PartitionKey,
+)
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
+from flyq.model.ids import START_MEMBER
+from flyq.model.messages.core import error_fields
+from flyq.model.messages.group import GroupHeartbeatRequest
+from flyq.model.messages.offset import (
+    CommittedPartition,
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetCommitResult,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    RemoveMembersRequest,
+    RemoveMembersResponse,
+)
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import Operation, ResourceKind
+
+CREATE_SECONDS = 10.0
+
+
+class GroupDirectory:
+    """What the handlers of groups share."""
+
+    def __init__(self, context: ClusterContext, driver: GroupDriver | None) -> None:
+        self._context = context
+        self._driver = driver
+        self._creating: asyncio.Lock | None = None
+
+    @property
+    def driver(self) -> GroupDriver:
+        """Handles members and commits. Raises `NotReady`."""
+        if self._driver is None:
+            raise NotReady("the group coordinator is starting; retry shortly")
+        return self._driver
+
+    async def groups(self) -> GroupsImage:
+        """The groups; `__consumer_offsets` is made for the first one. Raises `NotAvailable`."""
+        found = self._context.image().groups
+        if found is not None:
+            return found
+        if self._creating is None:
+            self._creating = asyncio.Lock()
+        async with self._creating:
+            if self._context.image().groups is None:
+                deadline = asyncio.get_running_loop().time() + CREATE_SECONDS
+                command = encode_command(CreateOffsetsTopic())
+                outcome = (await self._context.within(deadline).propose(command)).result
+                if isinstance(outcome, Outcome):
+                    outcome.reply.unwrap()
+        found = self._context.image().groups
+        if found is None:
+            raise NotAvailable("consumer groups are being set up; retry shortly")
+        return found
+
+    def check_here(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
+        """Raises `NotCoordinator` (details: coordinator, leader_epoch, host, port)."""
+        context = self._context
+        if partition.coordinator != context.broker_id:
+            raise NotCoordinator(
+                f"the group's coordinator is broker {partition.coordinator}",
+                {
+                    "coordinator": -1 if partition.coordinator is None else partition.coordinator,
+                    "leader_epoch": partition.leader_epoch,
+                    **_address(context, partition.coordinator, request),
+                },
+            )
+
+
+def _address(context: ClusterContext, broker_id: int | None, request: ServiceRequest) -> dict[str, str | int]:
+    for broker in brokers(context, context.image(), request.peer):
+        if broker.broker_id == broker_id:
+            return {"host": broker.host, "port": broker.port}
+    return {}
+
+
+class FindCoordinatorHandler:
+    """A coroutine: the first group makes `__consumer_offsets`."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._context = context
+        self._directory = directory
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises `NotAvailable`."""
+        message = cast(FindCoordinatorRequest, request.message)
+        partition = (await self._directory.groups()).partition_of(message.group)
+        found = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
+        if partition.coordinator is None:
+            error = NotAvailable("no broker can coordinate the group now: all are fenced")
+            return Reply(FindCoordinatorResponse(**error_fields(error)))
+        found.coordinator = partition.coordinator
+        address = _address(self._context, partition.coordinator, request)
+        found.host, found.port = str(address.get("host", "")), int(address.get("port", 0))
+        return Reply(found)
+
+
+class GroupHeartbeatHandler:
+    """A coroutine: what a member asks for may have to go through consensus."""
+
+    def __init__(self, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
+        self._directory = directory
+        self._authorizer = authorizer
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Refusals are in the answer, but for `NotAuthorized`: a member that does not name its topics must be allowed
+        to read them all the same, or it would keep them from others until it joins anew."""
+        message = cast(GroupHeartbeatRequest, request.message)
+        group = (await self._directory.groups()).group(message.group)
+        member = group.members.get(message.member) if group is not None else None
+        if member is not None and message.topics is None and message.epoch >= 0:
+            self._authorizer.require(
+                "group_heartbeat", request, [(Operation.READ, ResourceKind.TOPIC, name) for name in member.topics]
+            )
+        peer = request.peer
+        return Reply(await self._directory.driver.heartbeat(message, peer.client_id, peer.remote))
+
+
+class RemoveMembersHandler:
+    """Answers at once: they hear it with their next heartbeat, and are gone a session later at most."""
+
+    def __init__(self, directory: GroupDirectory) -> None:
+        self._directory = directory
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises `NotCoordinator`."""
+        message = cast(RemoveMembersRequest, request.message)
+        partition = (await self._directory.groups()).partition_of(message.group)
+        self._directory.check_here(partition, request)
+        group = partition.groups.get(message.group)
+        members = message.members or list(group.members if group is not None else ())
+        return Reply(RemoveMembersResponse(removed=self._directory.driver.fence(message.group, members)))
+
+
+class OffsetCommitHandler:
+    """A future: commits of many share a command of consensus."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._context = context
+        self._directory = directory
+        self._proposer = Proposer(context)
+
+    def __call__(self, request: ServiceRequest) -> Awaitable[Reply]:
+        """One result a partition. Raises what concerns all: `OutcomeUnknown` (retry with the same epoch and seq),
+        `BrokerBusy`, `InvalidRequest`, `NotAvailable`."""
+        message = cast(OffsetCommitRequest, request.message)
+        if self._context.image().groups is None or message.member == START_MEMBER:
+            return self._first(message)
+        return self._commit(message)
+
+    async def _first(self, message: OffsetCommitRequest) -> Reply:
+        group = (await self._directory.groups()).group(message.group)
+        if message.member == START_MEMBER and group is not None and len(group.members):
+            deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+            await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)
+        return await self._commit(message)
+
+    def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply]:
+        offsets = [
+            CommittedOffset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.previous)
+            for p in message.partitions
+        ]
+        commit = Commit(message.group, message.member, message.epoch, message.seq, self._context.wall_ms(), offsets)
+        return self._directory.driver.commit(commit, partial(_answer, message), message.timeout_ms / 1000)
+
+
+def _answer(message: OffsetCommitRequest, done: Done) -> Reply:
+    results = []
+    for partition, outcome in zip(message.partitions, done.outcomes, strict=True):
+        fields = error_fields(outcome.error) if outcome.error is not None else {}
+        results.append(
+            OffsetCommitResult(
+                topic_id=partition.topic_id, partition=partition.partition, index=outcome.entry_index, **fields
+            )
+        )
+    return Reply(OffsetCommitResponse(results))
+
+
+class OffsetFetchHandler:
+    """A coroutine: it goes behind a barrier (O2)."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """In the order asked for. Raises `NotAvailable`."""
+        message = cast(OffsetFetchRequest, request.message)
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        await self._context.within(deadline).barrier()
+        groups = self._context.image().groups
+        group = groups.group(message.group) if groups is not None else None
+        offsets = group.offsets if group is not None else NO_OFFSETS
+        keys: list[PartitionKey]
+        if message.partitions is None:
+            keys = sorted(offsets)
+        else:
+            keys = [(p.topic_id, p.partition) for p in message.partitions]
+        return Reply(OffsetFetchResponse([committed(key, offsets.get(key)) for key in keys]))
+
+
+def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartition:
+    """What is committed for a partition, in the words of the protocol."""
+    found = CommittedPartition(topic_id=key[0], partition=key[1])
+    if entry is not None:
+        found.offset, found.leader_epoch, found.metadata = entry.offset, entry.leader_epoch, entry.metadata
+        found.time_ms, found.index = entry.time_ms, entry.index
+        found.initial = entry.member == START_MEMBER
+    return found

@@ -1,0 +1,105 @@
+"""lookup (30): records found by a secondary index, as a full scan would find them."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.list_offsets import check_epoch
+from flyq.broker.services.partition_errors import refusal
+from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, NotAvailable, UnknownIndex
+from flyq.model.ids import PartitionId
+from flyq.model.index_fields import IndexField, index_fields, parse_index_field
+from flyq.model.limits import KIB, MAX_LOOKUP_SCAN_BYTES
+from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
+from flyq.model.request import Reply, ServiceRequest
+from flyq.replica.maintenance.secondary import SecondaryIndexes
+from flyq.secondary.search import Found, Query
+
+_PRESSED = 64 * KIB
+"""An allowance this small says that the memory for answers is used up."""
+
+
+class LookupHandler:
+    """A coroutine: a look-up reads from disk."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._metrics = context.metrics
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """One result; an error is that of its partition."""
+        message = cast(LookupRequest, request.message)
+        wanted = message.partitions[0]
+        try:
+            found = await self._find(message, wanted)
+        except FlyqError as error:
+            self._metrics.item_error("lookup", error.code)
+            if isinstance(error, CorruptLog | CorruptBatch):
+                self._metrics.corrupt_batches.value += 1
+            fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
+            return Reply(LookupResponse([LookupResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)]))
+        result = LookupResult(
+            topic_id=wanted.topic_id,
+            partition=wanted.partition,
+            size=sum(map(len, found.batches)),
+            offsets=found.offsets,
+            next=found.next,
+            high_watermark=found.high_watermark,
+            log_start_offset=found.log_start_offset,
+            indexed_to=found.indexed_to,
+            scanned=found.scanned,
+        )
+        return Reply(LookupResponse([result]), found.batches)
+
+    async def _find(self, message: LookupRequest, wanted: LookupPartition) -> Found:
+        partition_id = PartitionId(wanted.topic_id, wanted.partition)
+        partition: ServedPartition = self._context.partitions.get(partition_id)
+        check_epoch(partition, wanted.leader_epoch)
+        field = indexed_field(partition, message.field)
+        partition.latest_offset()  # a leader that may not say how far the log goes (C2, L9) may not say what is in it
+        allowance = self._context.answer_allowance()
+        if allowance <= _PRESSED:
+            raise BrokerBusy("too many answers wait for clients that do not read; retry with backoff")
+        secondary = need_secondary(self._context)
+        query = Query(
+            field,
+            message.value,
+            message.prefix,
+            message.newest_first,
+            wanted.start,
+            message.limit,
+            min(message.max_bytes, allowance),
+            MAX_LOOKUP_SCAN_BYTES,
+        )
+        found = await secondary.look_up(partition_id, query)
+        self._metrics.topic(partition.topic).sent_bytes.value += sum(map(len, found.batches))
+        return found
+
+
+def need_secondary(context: LogContext) -> SecondaryIndexes:
+    """Raises `NotAvailable`."""
+    if context.secondary is None:
+        raise NotAvailable("this broker has no secondary indexes")
+    return context.secondary
+
+
+def indexed_field(partition: ServedPartition, text: str) -> IndexField:
+    """The field that a request names. Raises `UnknownIndex`, which says what there is."""
+    configured = index_fields(partition.config.index_secondary)
+    names = [field.text for field in configured]
+    try:
+        field = parse_index_field(text)
+    except ConfigError as error:
+        raise UnknownIndex(f"{error.message}; {_told(partition.topic, names)}", {"fields": names}) from None
+    if field not in configured:
+        raise UnknownIndex(
+            f"{field.text} is not indexed in {partition.topic}; {_told(partition.topic, names)}", {"fields": names}
+        )
+    return field
+
+
+def _told(topic: str, names: list[str]) -> str:
+    if not names:
+        return f"{topic} has no secondary index: set its configuration index.secondary"
+    return f"{topic} is indexed by {', '.join(names)}"

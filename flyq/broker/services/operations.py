@@ -1,0 +1,301 @@
+"""Every service operation, declared once with its handler, permission, quota policy, audit policy and routing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import NamedTuple
+
+from flyq.broker.services import audit, groups, quotas
+from flyq.broker.services.admin import cluster, compaction, indexes, logs, partitions, topics
+from flyq.broker.services.admin import groups as group_admin
+from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.admin.security import SecurityHandlers
+from flyq.broker.services.authorizer import RequestAuthorizer
+from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.fetch import FetchHandler
+from flyq.broker.services.list_offsets import ListOffsetsHandler
+from flyq.broker.services.lookup import LookupHandler
+from flyq.broker.services.metadata import DescribeTopicsHandler, MetadataHandler
+from flyq.broker.services.produce import ProduceHandler
+from flyq.broker.services.producer_ids import InitProducerIdHandler
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import compaction as k
+from flyq.model.messages import core as m
+from flyq.model.messages import group as g
+from flyq.model.messages import history as h
+from flyq.model.messages import index as i
+from flyq.model.messages import log as lm
+from flyq.model.messages import lookup as lk
+from flyq.model.messages import offset as o
+from flyq.model.messages import producer as p
+from flyq.model.messages import security as s
+from flyq.model.request import ServiceHandler
+from flyq.model.security import Operation
+from flyq.security.authz import permissions as acl
+
+
+class Routing(Enum):
+    """Which broker executes an operation, in a protocol that forwards requests."""
+
+    LOCAL = auto()
+    """The broker that received it."""
+    LEADER = auto()
+    """The leader of each partition. The response has one result per partition in `partitions`."""
+    NAMED_BROKER = auto()
+    """The broker that the caller names. Only for describe operations, because token scopes are not forwarded."""
+
+
+class Dependencies(NamedTuple):
+    """What handlers are built from. Each receives only the parts that it uses."""
+
+    cluster: ClusterContext
+    logs: LogContext
+    groups: groups.GroupDirectory
+    authorizer: RequestAuthorizer
+    fetch: FetchHandler
+    security: SecurityHandlers
+    describe_broker: ServiceHandler | None
+    describe_history: ServiceHandler | None
+
+    def new_controller(self) -> ClusterController:
+        """Return a controller with its own limit on proposals in flight."""
+        return ClusterController(self.cluster, self.logs.partitions)
+
+
+class ServiceOperation(NamedTuple):
+    """The three policies have no defaults on purpose. `name` appears in metrics and in the audit log."""
+
+    name: str
+    request: type[m.Message]
+    response: type[m.Message]
+    handler: Callable[[Dependencies], ServiceHandler | None]
+    permission: acl.Permission
+    quota: quotas.QuotaPolicy
+    audit: audit.AuditPolicy
+    routing: Routing = Routing.LOCAL
+
+
+_DECLARED = (
+    # Records
+    ServiceOperation(
+        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs),
+        acl.per_partition(Operation.WRITE, m.ProduceResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "fetch", m.FetchRequest, m.FetchResponse, lambda d: d.fetch,
+        acl.per_partition(Operation.READ, m.FetchResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "list_offsets", m.ListOffsetsRequest, m.ListOffsetsResponse, lambda d: ListOffsetsHandler(d.logs),
+        acl.per_partition(Operation.DESCRIBE, m.OffsetResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "lookup", lk.LookupRequest, lk.LookupResponse, lambda d: LookupHandler(d.logs),
+        acl.per_partition(Operation.READ, lk.LookupResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "init_producer_id", p.InitProducerIdRequest, p.InitProducerIdResponse,
+        lambda d: InitProducerIdHandler(d.cluster),
+        acl.WRITE_ANY_TOPIC, quotas.PRODUCER_IDS, audit.DENIALS_ONLY,
+    ),
+    # Topics
+    ServiceOperation(
+        "metadata", m.MetadataRequest, m.MetadataResponse, lambda d: MetadataHandler(d.cluster),
+        acl.topic_listing(m.TopicInfo), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_topics", m.DescribeTopicsRequest, m.DescribeTopicsResponse,
+        lambda d: DescribeTopicsHandler(d.cluster),
+        acl.topic_listing(m.TopicDescription), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "create_topics", m.CreateTopicsRequest, m.TopicsResponse,
+        lambda d: topics.CreateTopicsHandler(d.cluster, d.logs.partitions),
+        acl.CREATE_TOPICS, quotas.NEW_TOPICS, audit.TOPICS,
+    ),
+    ServiceOperation(
+        "delete_topics", m.DeleteTopicsRequest, m.TopicsResponse,
+        lambda d: topics.DeleteTopicsHandler(d.cluster, d.logs.partitions),
+        acl.DELETE_TOPICS, quotas.RATES, audit.TOPICS,
+    ),
+    ServiceOperation(
+        "alter_topics", m.AlterTopicsRequest, m.TopicsResponse,
+        lambda d: topics.AlterTopicsHandler(d.cluster, d.logs.partitions),
+        acl.ALTER_TOPICS, quotas.ADDED_PARTITIONS, audit.TOPICS,
+    ),
+    # Logs
+    ServiceOperation(
+        "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: logs.DescribeLogsHandler(d.logs),
+        acl.PARTITION_LISTING._replace(operators="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "delete_records", lm.DeleteRecordsRequest, lm.DeleteRecordsResponse,
+        lambda d: logs.DeleteRecordsHandler(d.logs),
+        acl.per_partition(Operation.DELETE, lm.DeleteRecordsResult), quotas.RATES, audit.PARTITIONS, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse,
+        lambda d: compaction.DescribeCompactionHandler(d.logs),
+        acl.PARTITION_LISTING, quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "run_compaction", k.RunCompactionRequest, k.RunCompactionResponse,
+        lambda d: compaction.RunCompactionHandler(d.logs),
+        acl.per_partition(Operation.ALTER, k.CompactionAccepted), quotas.RATES, audit.PARTITIONS,
+    ),
+    ServiceOperation(
+        "describe_indexes", i.DescribeIndexesRequest, i.DescribeIndexesResponse,
+        lambda d: indexes.DescribeIndexesHandler(d.logs),
+        acl.on_all_partitions(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "verify_indexes", i.VerifyIndexesRequest, i.VerifyIndexesResponse,
+        lambda d: indexes.VerifyIndexesHandler(d.logs),
+        acl.DESCRIBE_TOPIC, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "rebuild_indexes", i.RebuildIndexesRequest, i.RebuildIndexesResponse,
+        lambda d: indexes.RebuildIndexesHandler(d.logs),
+        acl.per_partition(Operation.ALTER, i.RebuildResult), quotas.RATES, audit.PARTITIONS,
+    ),
+    # Cluster
+    ServiceOperation(
+        "describe_cluster", c.DescribeClusterRequest, c.DescribeClusterResponse,
+        lambda d: cluster.DescribeClusterHandler(d.cluster),
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_partitions", c.DescribePartitionsRequest, c.DescribePartitionsResponse,
+        lambda d: partitions.DescribePartitionsHandler(d.logs),
+        acl.PARTITION_LISTING, quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "elect_leaders", c.ElectLeadersRequest, c.ElectLeadersResponse,
+        lambda d: partitions.ElectLeadersHandler(d.new_controller()),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.PARTITIONS,
+    ),
+    ServiceOperation(
+        "recover_partition", c.RecoverPartitionRequest, c.RecoverPartitionResponse,
+        lambda d: partitions.RecoverPartitionHandler(d.new_controller()),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.RECOVERY,
+    ),
+    ServiceOperation(
+        "describe_configs", c.DescribeConfigsRequest, c.DescribeConfigsResponse,
+        lambda d: cluster.DescribeConfigsHandler(d.cluster),
+        acl.on_cluster(Operation.DESCRIBE_CONFIGS), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_configs", c.AlterConfigsRequest, c.AlterConfigsResponse,
+        lambda d: cluster.AlterConfigsHandler(d.new_controller()),
+        acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.CONFIGS,
+    ),
+    ServiceOperation(
+        "describe_raft", c.DescribeRaftRequest, c.DescribeRaftResponse,
+        lambda d: cluster.DescribeRaftHandler(d.cluster),
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "transfer_raft", c.TransferRaftRequest, c.TransferRaftResponse,
+        lambda d: cluster.TransferRaftHandler(d.cluster),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.NAME_ONLY,
+    ),
+    ServiceOperation(
+        "describe_broker", b.DescribeBrokerRequest, b.DescribeBrokerResponse, lambda d: d.describe_broker,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse, lambda d: d.describe_history,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    # Consumer groups
+    ServiceOperation(
+        "find_coordinator", o.FindCoordinatorRequest, o.FindCoordinatorResponse,
+        lambda d: groups.FindCoordinatorHandler(d.cluster, d.groups),
+        acl.on_group(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "group_heartbeat", g.GroupHeartbeatRequest, g.GroupHeartbeatResponse,
+        lambda d: groups.GroupHeartbeatHandler(d.groups, d.authorizer),
+        acl.GROUP_MEMBER, quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "offset_commit", o.OffsetCommitRequest, o.OffsetCommitResponse,
+        lambda d: groups.OffsetCommitHandler(d.cluster, d.groups),
+        acl.COMMIT_OFFSETS, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse, lambda d: groups.OffsetFetchHandler(d.cluster),
+        acl.on_group(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "remove_members", o.RemoveMembersRequest, o.RemoveMembersResponse,
+        lambda d: groups.RemoveMembersHandler(d.groups),
+        acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
+    ),
+    ServiceOperation(
+        "list_groups", o.ListGroupsRequest, o.ListGroupsResponse,
+        lambda d: group_admin.ListGroupsHandler(d.cluster, d.authorizer.can_describe),
+        acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse,
+        lambda d: group_admin.DescribeGroupsHandler(d.cluster),
+        acl.per_group(Operation.DESCRIBE, o.GroupInfo), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "delete_groups", o.DeleteGroupsRequest, o.GroupResults,
+        lambda d: group_admin.DeleteGroupsHandler(d.cluster, d.groups),
+        acl.per_group(Operation.DELETE, o.GroupResult), quotas.RATES, audit.GROUPS,
+    ),
+    ServiceOperation(
+        "reset_offsets", o.ResetOffsetsRequest, o.GroupResult,
+        lambda d: group_admin.ResetOffsetsHandler(d.cluster, d.groups),
+        acl.RESET_OFFSETS, quotas.RATES, audit.GROUP,
+    ),
+    ServiceOperation(
+        "alter_group", o.AlterGroupRequest, o.GroupResult, lambda d: group_admin.AlterGroupHandler(d.cluster, d.groups),
+        acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
+    ),
+    # Access control
+    ServiceOperation(
+        "describe_users", s.DescribeUsersRequest, s.DescribeUsersResponse, lambda d: d.security.describe_users,
+        acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_users", s.AlterUsersRequest, s.AlterUsersResponse, lambda d: d.security.alter_users,
+        acl.ALTER_USERS, quotas.RATES, audit.USERS,
+    ),
+    ServiceOperation(
+        "describe_tokens", s.DescribeTokensRequest, s.DescribeTokensResponse, lambda d: d.security.describe_tokens,
+        acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_tokens", s.AlterTokensRequest, s.AlterTokensResponse, lambda d: d.security.alter_tokens,
+        acl.ALTER_TOKENS, quotas.RATES, audit.TOKENS,
+    ),
+    ServiceOperation(
+        "describe_acls", s.DescribeAclsRequest, s.DescribeAclsResponse, lambda d: d.security.describe_acls,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_acls", s.AlterAclsRequest, s.AlterAclsResponse, lambda d: d.security.alter_acls,
+        acl.on_cluster(Operation.ALTER), quotas.RATES, audit.ACLS,
+    ),
+    ServiceOperation(
+        "check_access", s.CheckAccessRequest, s.CheckAccessResponse, lambda d: d.security.check_access,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_quotas", s.DescribeQuotasRequest, s.DescribeQuotasResponse, lambda d: d.security.describe_quotas,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResponse, lambda d: d.security.alter_quota,
+        acl.on_cluster(Operation.ALTER), quotas.RATES, audit.QUOTA,
+    ),
+)  # fmt: skip
+
+OPERATIONS = {operation.request: operation for operation in _DECLARED}
+"""By request type."""

@@ -1,0 +1,50 @@
+"""What a client is told when a partition's part of a request fails here: NOT_LEADER says where to go instead, a
+partition without a leader says why it has none, and damage or a broken disk that the cluster mends by itself passes.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flyq.broker.services.context import BrokerContext
+from flyq.metadata.image.image import PartitionState
+from flyq.metadata.image.leaderless import why_leaderless
+from flyq.model.errors import CorruptLog, FlyqError, NotLeader, PartitionOffline, StorageFailed
+from flyq.model.ids import PartitionId
+from flyq.model.messages.core import error_fields
+
+
+def refusal(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> dict[str, Any]:
+    """`error`, `message`, `details` of a result about the partition."""
+    return error_fields(explained(context, partition_id, error))
+
+
+def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> FlyqError:
+    """The error as the client should get it, by the metadata that is known here now."""
+    if not isinstance(error, NotLeader | CorruptLog | StorageFailed):
+        return error
+    image = context.image()
+    state = image.partition(partition_id)
+    if state is None:
+        return error
+    if not isinstance(error, NotLeader):
+        return _mended(state, error)
+    details: dict[str, Any] = {"leader": state.leader, "leader_epoch": state.leader_epoch}
+    message = error.message
+    if state.leader is None:
+        message = f"{message}; {why_leaderless(image, state)}"
+    else:
+        broker = image.brokers.get(state.leader)
+        client = broker.endpoints.get("client") if broker is not None else None
+        if client is not None:
+            details |= {"host": client.host, "port": client.port}
+    return NotLeader(message, error.details | details)
+
+
+def _mended(state: PartitionState, error: CorruptLog | StorageFailed) -> FlyqError:
+    """S5: a damaged copy is dropped and fetched again; S3: a broker whose disk fails stops. Then another replica leads,
+    unless this was the only copy."""
+    if len(state.replicas) == 1:
+        return error
+    what = "copy is damaged and is being replaced" if isinstance(error, CorruptLog) else "disk failed and it stops"
+    return PartitionOffline(f"this broker's {what}, another one will lead: {error.message}", error.details)

@@ -1,0 +1,381 @@
+"""produce (6): batches into partitions, acknowledged as asked (L2, L6).
+
+Hot path: one partition, headers checked on the loop, appended before the handler returns, so requests of a connection
+keep their order. A topic with `validate.records=full` or validators has its batches decoded in a worker first; then
+each request waits for the one before it on the same partition, so the order holds there too.
+
+What the acknowledgement of a measured produce request waits for: this broker's disk first, then the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from concurrent.futures import Executor
+from typing import Any, TypeAlias, cast
+
+from flyq.broker.cluster.producer_owners import check_owner
+from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
+from flyq.broker.services.partition_errors import explained, refusal
+from flyq.model.errors import (
+    FencedLeaderEpoch,
+    FlyqError,
+    InternalTopic,
+    InvalidRequest,
+    NotLeader,
+    RejectedByValidator,
+    RequestTimedOut,
+)
+from flyq.model.ids import PartitionId
+from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
+from flyq.model.names import INTERNAL_PREFIX
+from flyq.model.request import Reply, ServiceRequest, StageTimer
+from flyq.model.topic_config import TopicConfig
+from flyq.net.eager_future import EagerFuture
+from flyq.records.validation import check_bodies, check_keys, check_produced
+from flyq.security.validation.isolation import Isolation
+from flyq.security.validation.validators import ValidatorChain, chain_of
+
+_API = "produce"
+_PendingT: TypeAlias = "Appended | asyncio.Future[Any]"
+
+
+class ProduceHandler:
+    """A reply (None for acks=0) when everything is known at once, else a future of it. A request's bytes are in use
+    until the last append is done: acks=0 ends with None then, and a reply that was due before says so (`settled`)."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._partitions = context.partitions
+        self._metrics = context.metrics
+        self._workers = context.workers
+        self._isolation = context.isolation
+        self._turns: dict[PartitionId, asyncio.Future[None]] = {}
+
+    def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None] | None:
+        """Errors of single partitions are in the reply; `InvalidRequest` when sizes and payload disagree."""
+        message = cast(ProduceRequest, request.message)
+        partitions, payload, acks = message.partitions, request.payload, message.acks
+        if sum([p.size for p in partitions]) != len(payload):
+            raise InvalidRequest(
+                f"the sizes of the partitions add up to {sum(p.size for p in partitions)} bytes, "
+                f"the payload has {len(payload)}"
+            )
+        who = request.peer.principal
+        if len(partitions) == 1:
+            outcomes = [self._append(partitions[0], payload, acks, who)]
+        else:
+            outcomes, at = [], 0
+            for partition in partitions:
+                outcomes.append(self._append(partition, payload[at : at + partition.size], acks, who))
+                at += partition.size
+        pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
+        measured = self._measured(request, outcomes) if request.stages is not None else None
+        if acks == 0:
+            if not request.peer.forward:
+                self._refuse_wrong_leader(partitions, outcomes)
+            return _all_done(pending) if pending else None
+        if not pending:
+            return self._reply(partitions, outcomes)
+        return self._when_done(partitions, outcomes, pending, message.timeout_ms, measured)
+
+    def _measured(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> AckStages | None:
+        """Records that are looked into first are appended later: nothing is told of those."""
+        message, stages = cast(ProduceRequest, request.message), request.stages
+        if stages is None or any(isinstance(outcome, asyncio.Task) for outcome in outcomes):
+            return None
+        stages.mark("append")
+        waiting = [
+            PartitionId(wanted.topic_id, wanted.partition)
+            for wanted, outcome in zip(message.partitions, outcomes, strict=True)
+            if isinstance(outcome, asyncio.Future)
+        ]
+        return AckStages(stages, self._context, waiting, message.acks) if waiting and message.acks else None
+
+    # -- one partition ------------------------------------------------------------------------------------
+
+    def _append(self, wanted: ProducePartition, data: memoryview, acks: int, who: str) -> _PendingT | FlyqError:
+        """Append, or say why not: one partition's error does not touch the others. `who`: a principal."""
+        try:
+            partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
+            if partition.topic.startswith(INTERNAL_PREFIX):
+                raise InternalTopic(f"topic {partition.topic} is FlyQ's own; clients cannot write it")
+            config = partition.config
+            batches = check_produced(data, config.max_message_bytes)
+            check_owner(batches, who, self._context.image())
+            if _is_looked_into(config) or partition.id in self._turns:
+                return self._append_checked(partition, data, batches, acks, wanted.leader_epoch)
+            outcome = partition.produce(data, batches, acks, wanted.leader_epoch)
+            self._count(partition, len(data), batches)
+            return outcome
+        except FlyqError as error:
+            self._metrics.item_error(_API, error.code)
+            return error
+
+    def _refuse_wrong_leader(self, partitions: list[ProducePartition], outcomes: list[_PendingT | FlyqError]) -> None:
+        """acks=0 has no answer; but a client that goes to leaders itself must hear that it went to the wrong one, or
+        it would go on until its metadata is old. It is told by an error, once nothing of the request is in use."""
+        if any(isinstance(outcome, asyncio.Future) for outcome in outcomes):
+            return
+        for wanted, outcome in zip(partitions, outcomes, strict=True):
+            if isinstance(outcome, NotLeader | FencedLeaderEpoch):
+                raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), outcome)
+
+    def _count_refusal(self, partition: ServedPartition, error: RejectedByValidator) -> None:
+        """A validator of somebody else can name any rule; only those of the topic have a count."""
+        rule = error.details.get("validator")
+        known = rule in partition.config.validators.split(",")
+        self._metrics.refused_by(partition.topic, str(rule) if known else "other")
+
+    def _count(self, partition: ServedPartition, size: int, batches: Batches) -> None:
+        cells = self._metrics.topic(partition.topic)
+        cells.received_bytes.value += size
+        for _, header in batches:
+            cells.received_records.value += header.record_count
+
+    def _append_checked(
+        self, partition: ServedPartition, data: memoryview, batches: Batches, acks: int, leader_epoch: int
+    ) -> asyncio.Future[Any]:
+        config = partition.config
+        loop = asyncio.get_running_loop()
+        previous = self._turns.get(partition.id)
+        turn = self._turns[partition.id] = loop.create_future()
+        check: Callable[[], None] | None = None
+        chain = chain_of(config.validators)
+        if _is_looked_into(config):
+
+            def check() -> None:
+                if config.compacts:
+                    check_keys(data, batches)
+                if chain is not None or config.validate_records == "full":
+                    _check_records(partition.topic, chain, data, batches, self._isolation)
+
+        # what may take a second must not keep the broker's own work waiting
+        workers = self._isolation.threads(partition.topic) if chain is not None and chain.isolated else self._workers
+        return loop.create_task(
+            self._take_turn(partition, data, batches, acks, leader_epoch, check, workers, previous, turn)
+        )
+
+    async def _take_turn(
+        self,
+        partition: ServedPartition,
+        data: memoryview,
+        batches: Batches,
+        acks: int,
+        leader_epoch: int,
+        check: Callable[[], None] | None,
+        workers: Executor,
+        previous: asyncio.Future[None] | None,
+        turn: asyncio.Future[None],
+    ) -> Appended:
+        """Check in a worker, wait for the request before, append, let the next one go."""
+        try:
+            try:
+                if check is not None:
+                    await asyncio.get_running_loop().run_in_executor(workers, check)
+            except RejectedByValidator as error:
+                self._count_refusal(partition, error)
+                raise
+            finally:
+                if previous is not None:
+                    await previous
+            outcome = partition.produce(data, batches, acks, leader_epoch)
+            self._count(partition, len(data), batches)
+        finally:
+            turn.set_result(None)
+            if self._turns.get(partition.id) is turn:
+                del self._turns[partition.id]
+        if isinstance(outcome, asyncio.Future):
+            return cast(Appended, await outcome)
+        return outcome
+
+    # -- the answer ---------------------------------------------------------------------------------------
+
+    def _when_done(
+        self,
+        partitions: list[ProducePartition],
+        outcomes: list[_PendingT | FlyqError],
+        pending: list[asyncio.Future[Any]],
+        timeout_ms: int,
+        measured: AckStages | None = None,
+    ) -> asyncio.Future[Reply | None]:
+        """The reply when the last outcome is known, or when the time is over (L6: then the outcome is unknown)."""
+        loop = asyncio.get_running_loop()
+        reply: EagerFuture[Reply | None] = EagerFuture(loop=loop)
+        settled: asyncio.Future[None] | None = None
+        left = len(pending)
+
+        def one_done(_: asyncio.Future[Any] | None = None) -> None:
+            nonlocal left
+            left -= 1
+            if left:
+                return
+            timer.cancel()
+            if settled is not None:
+                settled.set_result(None)
+            else:
+                answer()
+
+        def too_late() -> None:
+            nonlocal settled
+            settled = loop.create_future()
+            answer()
+
+        def answer() -> None:
+            if measured is not None:
+                measured.acknowledged()
+            try:
+                made = self._reply(partitions, outcomes, settled)
+            except Exception as error:  # a mistake of our own: the caller gets an answer all the same
+                reply.fail(error)
+            else:
+                reply.settle(made)
+
+        timer = loop.call_later(timeout_ms / 1000, too_late)
+        for future in pending:
+            if isinstance(future, EagerFuture):
+                future.tell(one_done)
+            else:
+                future.add_done_callback(one_done)
+        return reply
+
+    def _reply(
+        self,
+        partitions: list[ProducePartition],
+        outcomes: list[_PendingT | FlyqError],
+        settled: asyncio.Future[None] | None = None,
+    ) -> Reply:
+        results = [self._result(p, o) for p, o in zip(partitions, outcomes, strict=True)]
+        return Reply(ProduceResponse(results), (), settled)
+
+    def _result(self, wanted: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
+        if isinstance(outcome, asyncio.Future):
+            outcome = self._settled(outcome)
+        if isinstance(outcome, FlyqError):
+            fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), outcome)
+            return ProduceResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
+        return ProduceResult(
+            topic_id=wanted.topic_id,
+            partition=wanted.partition,
+            base_offset=outcome.base_offset,
+            next_offset=outcome.next_offset,
+            offsets=list(outcome.offsets),
+        )
+
+    def _settled(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
+        """What a future gave; an error of our own making goes up and becomes the request's."""
+        if not future.done() or future.cancelled():
+            future.add_done_callback(_retrieve)
+            error: BaseException | None = RequestTimedOut(
+                "the records are not acknowledged in the time that the request allowed; they may still be in the log"
+            )
+        else:
+            error = future.exception()
+        if error is None:
+            return cast(Appended, future.result())
+        if not isinstance(error, FlyqError):
+            raise error
+        self._metrics.item_error(_API, error.code)
+        return error
+
+
+def _all_done(pending: list[asyncio.Future[Any]]) -> asyncio.Future[Reply | None]:
+    """Done, with None, when all are; nobody is told how they ended (acks=0)."""
+    done: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
+    left = len(pending)
+
+    def one_done(future: asyncio.Future[Any]) -> None:
+        nonlocal left
+        _retrieve(future)
+        left -= 1
+        if not left:
+            done.set_result(None)
+
+    for future in pending:
+        future.add_done_callback(one_done)
+    return done
+
+
+def _retrieve(future: asyncio.Future[Any]) -> None:
+    """Nobody waits for it any more: take a late error, so that asyncio does not report it as forgotten."""
+    if not future.cancelled():
+        future.exception()
+
+
+def _is_looked_into(config: TopicConfig) -> bool:
+    """Are batches decoded before they are appended?"""
+    return bool(config.validators) or config.validate_records == "full" or config.compacts
+
+
+def _check_records(
+    topic: str, chain: ValidatorChain | None, data: memoryview, batches: Batches, isolation: Isolation
+) -> None:
+    """In a worker: decode every record, then ask the topic's validators. Raises the first objection."""
+    # a validator decodes what it looks at; one that looks at nothing must not let an undecodable body through
+    check_bodies(data, batches)
+    if chain is not None and chain.isolated:
+        isolation.check(topic, chain.rules, data)
+    elif chain is not None:
+        chain.check(topic, data, batches)
+
+
+class AckStages:
+    """Made when everything is appended that could be; `acknowledged` ends it. `waiting` are the partitions of which the
+    outcome is not known yet. There is no stage `fsync` where acknowledgements do not wait for the disk, and none called
+    `replicate` where nobody else has to have the records."""
+
+    def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
+        self._stages = stages
+        self._leave: list[Callable[[], None]] = []
+        self._unflushed = 0
+        image = context.image()
+        states = [image.partition(partition_id) for partition_id in waiting]
+        self._others = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
+        if context.when_flushed is None:
+            return
+        for partition_id in waiting:
+            partition = context.partitions.get(partition_id)
+            if partition.config.flush_policy == "group":
+                self._unflushed += 1
+                self._leave.append(context.when_flushed(partition_id, partition.log_end_offset, self._flushed))
+
+    def _flushed(self) -> None:
+        self._unflushed -= 1
+        if not self._unflushed:
+            self._stages.mark("fsync")
+
+    def acknowledged(self) -> None:
+        """All is known, or the time is over."""
+        self._stages.mark("replicate" if self._others else "")
+        for leave in self._leave:
+            leave()
+
+
+def check_sizes(message: ProduceRequest, payload: memoryview) -> None:
+    """Raise `InvalidRequest` when sizes and payload disagree: the cuts would be wrong."""
+    total = sum(partition.size for partition in message.partitions)
+    if total != len(payload):
+        raise InvalidRequest(f"the sizes of the partitions add up to {total} bytes, the payload has {len(payload)}")
+
+
+def cut_payload(message: ProduceRequest, payload: memoryview, places: Sequence[int]) -> list[memoryview]:
+    """The batches of the partitions at `places`, without a copy; neighbours stay together. The sizes are checked."""
+    starts = [0]
+    for partition in message.partitions:
+        starts.append(starts[-1] + partition.size)
+    found: list[memoryview] = []
+    at = 0
+    while at < len(places):
+        end = at
+        while end + 1 < len(places) and places[end + 1] == places[end] + 1:
+            end += 1
+        piece = payload[starts[places[at]] : starts[places[end] + 1]]
+        if len(piece):
+            found.append(piece)
+        at = end + 1
+    return found
+
+
+def joined(pieces: Sequence[memoryview]) -> memoryview:
+    """One writable piece; a copy only where there are several."""
+    return pieces[0] if len(pieces) == 1 else memoryview(bytearray().join(pieces))

@@ -1,0 +1,98 @@
+"""The way from an admin request to applied metadata: a command is tried against the present state, then proposed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from flyq.broker.services.context import ClusterContext
+from flyq.metadata.commands.commands import (
+    AddPartitions,
+    AlterTopicConfigs,
+    Command,
+    DeleteTopic,
+    SetFeatureLevel,
+    encode_command,
+)
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
+from flyq.metadata.image.replay import replay_all
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, StorageFull
+
+_PROPOSALS_AT_ONCE = 64
+"""Proposals of one handler under way: enough to share each fsync, few enough to leave room for others."""
+
+_MARGIN_SECONDS = 0.05
+"""Consensus ends before its caller does: it knows whether anything was done."""
+
+
+class Proposer:
+    """All methods raise `FlyqError`."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._gate = asyncio.Semaphore(_PROPOSALS_AT_ONCE)
+
+    def try_out(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
+        """What applying the command to the present metadata (as it is `after` another one) would say: its payload, or
+        raise its error."""
+        image = self._context.image()
+        if after is not None:
+            records, reply = handle(image, image.index + 1, after)
+            reply.unwrap()
+            image = replay_all(image, image.index + 1, records)
+        encode_command(command)
+        _, reply = handle(image, image.index + 1, command)
+        return reply.unwrap()
+
+    async def propose(
+        self, command: Command, timeout_ms: int | None = None, *, deadline: float | None = None
+    ) -> dict[str, Any]:
+        """Commit the command; returns its payload when it is applied here. After `timeout_ms` without an answer it
+        raises `RequestTimedOut`: the outcome is not known then (R6). In a cluster it ends at `deadline` (the loop's
+        time; None = that of `timeout_ms`), as consensus says: `NotAvailable` when nothing was done."""
+        loop = asyncio.get_running_loop()
+        if deadline is None and timeout_ms is not None:
+            deadline = loop.time() + timeout_ms / 1000 - _MARGIN_SECONDS
+        try:
+            async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
+                if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
+                    # Not earlier: until a group needs the level, brokers can be downgraded.
+                    await self.raise_level(START_OFFSETS_LEVEL, deadline)
+                return await self._commit(command, deadline)
+        except TimeoutError:
+            raise RequestTimedOut(
+                "the change was not confirmed in time, it may happen yet; look at the state"
+            ) from None
+
+    async def raise_level(self, level: int, deadline: float | None) -> None:
+        """Raise the cluster's feature level to `level`, provided that every broker supports it."""
+        image = self._context.image()
+        if image.feature_level < level and all(broker.level >= level for broker in image.brokers.values()):
+            with suppress(InvalidRequest):  # an older broker has just registered
+                await self.propose(SetFeatureLevel(level), deadline=deadline)
+
+    async def refresh(self, deadline: float) -> None:
+        """Returns when all that was committed before is applied here: a broker of a cluster may be behind another one
+        that was just told of a change. Raises `NotAvailable`."""
+        if self._context.bounded is not None:
+            await self._context.within(deadline).barrier()
+
+    async def _commit(self, command: Command, deadline: float | None) -> dict[str, Any]:
+        data, consensus = encode_command(command), self._context.within(deadline)
+        async with self._gate:
+            try:
+                applied = await consensus.propose(data)
+            except StorageFull:
+                # S7: a full disk must not keep anybody from deleting; nothing was written
+                if not isinstance(command, DeleteTopic | AlterTopicConfigs | SetFeatureLevel):
+                    raise
+                if not await asyncio.to_thread(self._context.make_room):
+                    raise
+                applied = await consensus.propose(data)
+        outcome = applied.result
+        if not isinstance(outcome, Outcome):
+            raise FlyqError(f"a metadata command gave {type(outcome).__name__}")
+        return outcome.reply.unwrap()

@@ -1,0 +1,127 @@
+"""Quotas of what is counted by number: new partitions, producer ids, groups. Calls that ask for some pass through here;
+what they do not get is given back.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple, cast
+
+from flyq.broker.cluster.producer_owners import number_of
+from flyq.metadata.controller.cluster import next_epoch
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import BrokerBusy
+from flyq.model.messages.core import AlterTopicsRequest, CreateTopicsRequest
+from flyq.model.messages.group import GroupHeartbeatRequest
+from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
+from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
+from flyq.security.quotas import Quotas
+
+Count = Callable[[ServiceRequest, MetadataImage], list[int]]
+"""What each item of a request asks for."""
+
+
+def _created(request: ServiceRequest, image: MetadataImage) -> list[int]:
+    message = cast(CreateTopicsRequest, request.message)
+    return [] if message.validate_only else [max(0, topic.partitions) for topic in message.topics]
+
+
+def _added(request: ServiceRequest, image: MetadataImage) -> list[int]:
+    message = cast(AlterTopicsRequest, request.message)
+    if message.validate_only:
+        return []
+    known = [(wanted, image.topic(wanted.name)) for wanted in message.topics]
+    return [
+        max(0, wanted.partitions - len(topic.partitions)) if topic is not None and wanted.partitions else 0
+        for wanted, topic in known
+    ]
+
+
+def _identified(request: ServiceRequest, image: MetadataImage) -> list[int]:
+    message = cast(InitProducerIdRequest, request.message)
+    if message.producer_id == NO_ID:
+        return [1]
+    number = number_of(message.producer_id, request.peer.principal, image)
+    # who has another's id, or one whose epochs are used up, gets a new one
+    return [int(number is None or next_epoch(image.producers, number, message.producer_epoch) is None)]
+
+
+class QuotaPolicy(NamedTuple):
+    """The quotas of an operation. Every request counts against the rate quotas.
+
+    Attributes:
+        hourly: The hourly limit that the operation draws on, and the amount for each item.
+        membership: The operation counts against the limit on groups. It is never throttled, so that a throttled
+            consumer keeps its partitions.
+    """
+
+    hourly: tuple[str, Count] | None = None
+    membership: bool = False
+
+
+RATES = QuotaPolicy()
+NEW_TOPICS = QuotaPolicy(("partitions", _created))
+ADDED_PARTITIONS = QuotaPolicy(("partitions", _added))
+PRODUCER_IDS = QuotaPolicy(("producer_ids", _identified))
+MEMBERSHIP = QuotaPolicy(membership=True)
+
+
+def charge_rates(
+    policy: QuotaPolicy, handler: ServiceHandler, quotas: Quotas, request: ServiceRequest, now: Callable[[], float]
+) -> ServiceResult:
+    """Call `handler`, charging the request and the payloads in both directions. Raises `BrokerBusy` over quota."""
+    payer = quotas.payer(request.peer)
+    if not policy.membership and (wait := payer.wait(now())) > 0:
+        raise BrokerBusy(f"rate quota exceeded; retry in {wait:.1f} s", {"throttle_ms": math.ceil(wait * 1000)})
+    payer.received(len(request.payload), now())
+
+    def sent(reply: Reply) -> Reply:
+        payer.sent(sum(map(len, reply.payload)), now())
+        return reply
+
+    return map_reply(handler(request), sent)
+
+
+def limited(
+    policy: QuotaPolicy,
+    handler: ServiceHandler,
+    quotas: Quotas,
+    image: Callable[[], MetadataImage],
+    now: Callable[[], float],
+) -> ServiceHandler:
+    """Wrap `handler` with the policy's limits on groups, partitions and producer ids."""
+    if policy.membership:
+
+        def member(request: ServiceRequest) -> ServiceResult:
+            message = cast(GroupHeartbeatRequest, request.message)
+            if quotas.is_set and message.epoch >= 0:  # a negative epoch leaves the group
+                quotas.joins(request.peer, message.group, now())
+            return handler(request)
+
+        return member
+    if policy.hourly is None:
+        return handler
+    limit, count = policy.hourly
+
+    async def later(request: ServiceRequest, amounts: list[int], result: Awaitable[Reply | None]) -> Reply | None:
+        missed = sum(amounts)
+        try:
+            reply = await result
+            answers = getattr(cast(Any, reply).message, "topics", None) if reply is not None else None
+            missed = sum(n for n, item in zip(amounts, answers, strict=True) if item.error) if answers else 0
+            return reply
+        finally:
+            quotas.took(request.peer, limit, -missed, now())
+
+    def handle(request: ServiceRequest) -> ServiceResult:
+        amounts = count(request, image()) if quotas.is_set else []
+        if not any(amounts):
+            return handler(request)
+        quotas.check(request.peer, limit, sum(amounts), now())
+        quotas.took(request.peer, limit, sum(amounts), now())
+        result = handler(request)
+        assert result is not None and not isinstance(result, Reply), "these handlers are coroutines"
+        return later(request, amounts, result)
+
+    return handle

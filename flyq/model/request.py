@@ -1,0 +1,99 @@
+"""The values that protocol adapters exchange with the broker's services."""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Protocol, TypeAlias
+
+import msgspec
+
+from flyq.model.messages.core import Message
+from flyq.model.security import ANONYMOUS, Operation, Session
+
+
+class Peer(msgspec.Struct):
+    """The client behind a connection or an HTTP request.
+
+    Attributes:
+        remote: The client's address.
+        host: With `port`, the address that the client dialed. Metadata returns it unless another one is advertised.
+        principal: Set by the listener and preserved when a request is forwarded.
+        forward: Whether requests for partitions that other brokers lead are forwarded. False for brokers.
+        scopes: The operations that the client's token is limited to; empty means no limit.
+        session: How the client authenticated.
+        binding: Type and data of the TLS channel binding.
+        login: State of an authentication exchange in progress, owned by its handler.
+    """
+
+    remote: str = ""
+    host: str = ""
+    port: int = 0
+    principal: str = ANONYMOUS
+    client_id: str = ""
+    forward: bool = True
+    scopes: tuple[Operation, ...] = ()
+    session: Session | None = None
+    binding: tuple[str, bytes] | None = None
+    login: Any = None
+
+    def enter(self, session: Session) -> None:
+        """Record a successful authentication."""
+        self.principal, self.scopes, self.session = session.principal, session.scopes, session
+
+
+class StageTimer(Protocol):
+    """Measures the stages of a sampled request."""
+
+    seconds: dict[str, float]
+
+    def mark(self, stage: str) -> None: ...
+
+
+class ServiceRequest(msgspec.Struct, frozen=True, gc=False):
+    """One call of a service operation.
+
+    Attributes:
+        message: The arguments. Their type selects the operation.
+        payload: Record batches. The service may modify them in place.
+        stages: Set if the request is sampled for latency metrics.
+        metered: The listener charges rate quotas itself, by bytes on the wire. Otherwise the services charge them.
+    """
+
+    peer: Peer
+    message: Message
+    payload: memoryview = memoryview(b"")
+    stages: StageTimer | None = None
+    metered: bool = False
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The result of an operation.
+
+    Attributes:
+        payload: Buffers that are sent in order, without being joined.
+        settled: The request's payload is in use, and counts as request memory, until this is done (I18).
+    """
+
+    message: Message
+    payload: Sequence[bytes | bytearray | memoryview] = ()
+    settled: Future[Any] | None = None
+
+
+ServiceResult: TypeAlias = Reply | Awaitable[Reply | None] | None
+"""None means no response (acks=0); it is awaited while the request's payload is in use."""
+ServiceHandler: TypeAlias = Callable[[ServiceRequest], ServiceResult]
+
+
+def map_reply(result: ServiceResult, change: Callable[[Reply], Reply]) -> ServiceResult:
+    """Apply `change` to the reply, now or once it is available."""
+    if result is None:
+        return None
+    if isinstance(result, Reply):
+        return change(result)
+    return _later(result, change)
+
+
+async def _later(result: Awaitable[Reply | None], change: Callable[[Reply], Reply]) -> Reply | None:
+    reply = await result
+    return None if reply is None else change(reply)

@@ -1,0 +1,187 @@
+"""Lag of groups where this broker leads: what is counted, what is looked up, and how much of it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+import pytest
+
+from flyq.broker.monitoring import lag as group_lag
+from flyq.broker.monitoring.lag import GroupLag, Lag
+from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.model.errors import NotAvailable
+from flyq.model.names import group_text
+from flyq.records.builder import encode_batch, hole_batch
+
+NOW = 1_000_000
+
+
+@pytest.fixture
+def lag(world: Any) -> GroupLag:
+    world.configure(wall_ms=lambda: NOW)
+    return GroupLag(world.logs)
+
+
+def committed(world: Any, **offsets: dict[tuple[int, int], int]) -> None:
+    """Groups by their names, each with (topic id, partition) -> offset."""
+    groups = PersistentMap(
+        (
+            name.encode(),
+            GroupState(offsets=PersistentMap((k, OffsetEntry(v, 1, b"", 1, b"", 0, 1, 0)) for k, v in o.items())),
+        )
+        for name, o in offsets.items()
+    )
+    made = GroupsImage(99, (OffsetsPartition(0, 1, 1, groups=groups),))
+    by_id = {topic.topic_id: topic for topic in world.topics.values()}
+    image = MetadataImage("c", index=9, topics_by_name=world.topics, topics_by_id=by_id, groups=made)
+    world.configure(image=lambda: image)
+
+
+def records(partition: Any, *times: int) -> None:
+    """One batch a record."""
+    for offset, time in enumerate(times, partition.log_end_offset):
+        partition.append(bytes(encode_batch([time], [None], [b"v"], base_offset=offset, leader_epoch=1)))
+
+
+def rows(lag: GroupLag) -> list[Lag]:
+    return sorted(lag.rows)
+
+
+async def test_records_and_seconds(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 3)
+    records(make_partition(1, 0), NOW - 9_000, NOW - 4_000, NOW - 1_000)
+    records(make_partition(1, 1), NOW)
+    committed(world, a={(1, 0): 1, (1, 1): 1, (1, 2): 5}, b={(1, 0): 0, (1, 1): 70})
+    await lag.refresh()
+    assert rows(lag) == [
+        Lag(b"a", "orders", 0, 2, 4.0), Lag(b"a", "orders", 1, 0, 0.0),
+        Lag(b"b", "orders", 0, 3, 9.0), Lag(b"b", "orders", 1, 0, 0.0),
+    ]  # fmt: skip
+
+
+async def test_what_others_lead_is_theirs(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), NOW)
+    committed(world, a={(1, 0): 0})
+    world.configure(broker_id=2)
+    await lag.refresh()
+    assert lag.rows == []
+
+
+async def test_an_end_that_is_not_known_yet_is_no_lag_of_nothing(
+    world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """C2: a new leader learns how far the old one was."""
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    committed(world, a={(1, 0): 3})
+
+    def not_known() -> int:
+        raise NotAvailable
+
+    monkeypatch.setattr(partition, "latest_offset", not_known)
+    await lag.refresh()
+    assert lag.rows == []
+
+
+async def test_what_is_in_sync_here_is_known_whoever_leads(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 2)
+    records(make_partition(1, 0), *[NOW] * 5)
+    records(make_partition(1, 1), *[NOW] * 5)
+    world.topics["orders"] = msgspec.structs.replace(
+        world.topics["orders"],
+        partitions=(
+            PartitionState(1, 0, (1, 2), (1, 2), (), 2, 1, 0),
+            PartitionState(1, 1, (1, 2), (2,), (), 2, 1, 0),
+        ),
+    )
+    committed(world, a={(1, 0): 3, (1, 1): 3}, b={(1, 0): 9})
+    assert await lag.in_sync() == {(b"a", "orders", 0): 2, (b"b", "orders", 0): 0}
+    await lag.refresh()
+    assert lag.rows == []
+
+
+async def test_holes_are_stepped_over(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    records(partition, NOW)
+    partition.append(bytes(hole_batch(1, 1, 1)), bytes(hole_batch(2, 2, 1)))
+    records(partition, NOW - 2_000)
+    committed(world, a={(1, 0): 1})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 3, 2.0)]
+
+
+async def test_a_compacted_tail_is_no_lag(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    records(partition, NOW)
+    partition.append(bytes(hole_batch(1, 1, 1)), bytes(hole_batch(2, 2, 1)))
+    committed(world, a={(1, 0): 1})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 0, 0.0)]
+
+
+async def test_below_the_start_counts_from_there(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    records(partition, NOW, NOW, NOW - 7_000)
+    partition.log_start_offset = 2
+    committed(world, a={(1, 0): 0})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 1, 7.0)]
+
+
+async def test_an_offset_that_stays_is_looked_up_once(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    records(partition, NOW - 1_000, NOW)
+    committed(world, a={(1, 0): 0}, b={(1, 0): 0})
+    await lag.refresh()
+    lag._fresh_until = 0.0
+    world.configure(wall_ms=lambda: NOW + 500)
+    await lag.refresh()
+    assert len(partition.reads) <= 2
+    assert [row.seconds for row in lag.rows] == [1.5, 1.5]
+    await asyncio.gather(*(lag.refresh() for _ in range(5)))
+    assert len(partition.reads) <= 2
+
+
+async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(group_lag, "MOST_ROWS", 5)
+    monkeypatch.setattr(group_lag, "MOST_READS", 2)
+    monkeypatch.setattr(group_lag, "MOST_TIMES", 1)
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), *[NOW] * 10)
+    committed(world, **{f"g{n}": {(1, 0): n} for n in range(8)})
+    await lag.refresh()
+    assert (len(lag.rows), lag.left_out, len(lag._times)) == (5, 3, 1)
+    assert sum(row.seconds is None for row in lag.rows) == 3
+    told = {snapshot.name: len(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
+    assert told == {
+        "flyq_consumer_group_lag": 5, "flyq_consumer_group_lag_seconds": 2, "flyq_consumer_group_lag_left_out": 1,
+        "flyq_consumer_group_members": 5, "flyq_consumer_group_state": 5, "flyq_consumer_group_rebalances_total": 5,
+    }  # fmt: skip
+
+
+async def test_one_series_for_all_partitions_of_a_topic(world: Any, make_partition: Any) -> None:
+    world.configure(wall_ms=lambda: NOW)
+    lag = GroupLag(world.logs, by_topic=True)
+    world.add_topic("orders", 1, 2)
+    records(make_partition(1, 0), NOW - 9_000, NOW - 4_000)
+    records(make_partition(1, 1), NOW - 5_000)
+    committed(world, a={(1, 0): 0, (1, 1): 0})
+    await lag.refresh()
+    told = {snapshot.name: list(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
+    assert told["flyq_consumer_group_lag"] == [(("a", "orders", ""), 3)]
+    assert told["flyq_consumer_group_lag_seconds"] == [(("a", "orders", ""), 9.0)]
+
+
+def test_no_two_ids_look_alike() -> None:
+    ids = [b"\xff", b"\\xff", "é".encode(), b"\\", b"\\\\", b"a\\x5c"]
+    assert len({group_text(one) for one in ids}) == len(ids)
+    assert group_text(b"plain name") == "plain name"

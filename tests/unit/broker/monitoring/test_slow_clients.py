@@ -1,0 +1,62 @@
+"""Who does not read is closed when others need the memory, and only then."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flyq.broker.monitoring.slow_clients import PATIENCE_SECONDS, SlowClientEvictor
+from flyq.protocol.request import Peer
+
+
+class Connection:
+    def __init__(self, registry: Any, unsent: int) -> None:
+        self.registry = registry
+        self.unsent = unsent
+        self.peer = Peer()
+        self.aborted = False
+        registry.connections.add(self)
+
+    def abort(self) -> None:
+        self.aborted = True
+
+
+class Registry:
+    def __init__(self) -> None:
+        self.connections: set[Any] = set()
+        self.held: set[Any] = set()
+
+    @property
+    def unsent(self) -> int:
+        return sum(c.unsent for c in self.connections | self.held if not c.aborted)
+
+
+def test_nobody_is_closed_while_there_is_room() -> None:
+    registry = Registry()
+    connection = Connection(registry, 90)
+    pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
+    for now in range(100):
+        assert pressure.look(float(now)) == 0
+    assert not connection.aborted
+
+
+def test_the_largest_that_are_stuck_go_until_half_is_free() -> None:
+    registry = Registry()
+    small, large, middle = (Connection(registry, size) for size in (10, 80, 30))
+    registry.connections.remove(large)
+    registry.held.add(large)  # an answer over HTTP
+    pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
+    assert pressure.look(0.0) == 0
+    assert pressure.look(PATIENCE_SECONDS - 0.1) == 0
+    assert pressure.look(PATIENCE_SECONDS) == 1
+    assert (small.aborted, middle.aborted, large.aborted) == (False, False, True)
+    assert pressure.look(PATIENCE_SECONDS + 1) == 0
+
+
+def test_who_reads_if_slowly_is_not_stuck() -> None:
+    registry = Registry()
+    stuck, reading = Connection(registry, 60), Connection(registry, 1000)
+    pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
+    for step in range(20):
+        reading.unsent -= 1
+        pressure.look(step * 0.5)
+    assert stuck.aborted and not reading.aborted

@@ -1,0 +1,422 @@
+"""The table of rights, enforced: every API with nobody, a wrong and the right principal."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+import pytest
+
+from flyq.broker.native.forwarding.split import OF_BROKERS
+from flyq.broker.services.authorizer import RequestAuthorizer
+from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import compaction as k
+from flyq.model.messages import core as m
+from flyq.model.messages import group as g
+from flyq.model.messages import history as h
+from flyq.model.messages import index as i
+from flyq.model.messages import log as lm
+from flyq.model.messages import lookup as lk
+from flyq.model.messages import offset as o
+from flyq.model.messages import producer as p
+from flyq.model.messages import security as s
+from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult
+from flyq.model.security import NO_SECURITY, Acl, Operation, ResourceKind, SecurityView, resource_name
+from flyq.protocol import apis
+from flyq.protocol.apis import APIS, Api
+from flyq.security.authz.permissions import ACL_OPERATIONS
+from flyq.telemetry.metrics import Metrics
+
+SECURITY = (Path(__file__).parents[4] / "docs" / "operations" / "security.md").read_text()
+OP, KIND = Operation, ResourceKind
+ANN = "User:ann"
+ORDERS, SECRETS, OFFSETS = 1, 2, 3
+"""Topic ids; the last is `__consumer_offsets`."""
+
+
+class Case(NamedTuple):
+    """A request of an API that is about the topic `orders` or the group `shop`, and the rules that it takes."""
+
+    message: m.Message
+    rules: tuple[tuple[Operation, ResourceKind, str], ...] = ()
+
+
+REF = m.PartitionRef(ORDERS, 0)
+READ, WRITE, SEE = (
+    (OP.READ, KIND.TOPIC, "orders"),
+    (OP.WRITE, KIND.TOPIC, "orders"),
+    (OP.DESCRIBE, KIND.TOPIC, "orders"),
+)
+ALTER = (OP.ALTER, KIND.TOPIC, "orders")
+READ_GROUP, SEE_GROUP = (OP.READ, KIND.GROUP, "shop"), (OP.DESCRIBE, KIND.GROUP, "shop")
+ALTER_GROUP = (OP.ALTER, KIND.GROUP, "shop")
+COMMIT = o.OffsetCommitRequest(b"shop", b"m", 1, 1, [o.OffsetCommitPartition(ORDERS, 0, 5)])
+
+
+def on_cluster(operation: Operation) -> tuple[tuple[Operation, ResourceKind, str], ...]:
+    return ((operation, KIND.CLUSTER, "cluster"),)
+
+
+CASES: dict[Api, Case] = {
+    apis.CREATE_TOPICS: Case(m.CreateTopicsRequest([m.NewTopic("orders")]), ((OP.CREATE, KIND.TOPIC, "orders"),)),
+    apis.DELETE_TOPICS: Case(m.DeleteTopicsRequest(["orders"]), ((OP.DELETE, KIND.TOPIC, "orders"),)),
+    apis.ALTER_TOPICS: Case(
+        m.AlterTopicsRequest([m.TopicAlteration("orders", {"retention.ms": "1"}, partitions=2)]),
+        (ALTER, (OP.ALTER_CONFIGS, KIND.TOPIC, "orders")),
+    ),
+    apis.PRODUCE: Case(m.ProduceRequest([m.ProducePartition(ORDERS, 0)]), (WRITE,)),
+    apis.FETCH: Case(m.FetchRequest([m.FetchPartition(ORDERS, 0)]), (READ,)),
+    apis.LIST_OFFSETS: Case(m.ListOffsetsRequest([m.OffsetQuery(ORDERS, 0)]), (SEE,)),
+    apis.DESCRIBE_LOGS: Case(m.DescribeLogsRequest(["orders"]), (SEE,)),
+    apis.DELETE_RECORDS: Case(
+        lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(ORDERS, 0)]), ((OP.DELETE, KIND.TOPIC, "orders"),)
+    ),
+    apis.INIT_PRODUCER_ID: Case(p.InitProducerIdRequest(), (WRITE,)),
+    apis.DESCRIBE_CLUSTER: Case(c.DescribeClusterRequest(), on_cluster(OP.DESCRIBE)),
+    apis.DESCRIBE_PARTITIONS: Case(c.DescribePartitionsRequest(["orders"]), (SEE,)),
+    apis.ELECT_LEADERS: Case(c.ElectLeadersRequest([c.Election(ORDERS, 0)]), on_cluster(OP.CLUSTER_ACTION)),
+    apis.RECOVER_PARTITION: Case(c.RecoverPartitionRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
+    apis.DESCRIBE_CONFIGS: Case(c.DescribeConfigsRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
+    apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),
+    apis.DESCRIBE_RAFT: Case(c.DescribeRaftRequest(), on_cluster(OP.DESCRIBE)),
+    apis.TRANSFER_RAFT: Case(c.TransferRaftRequest(), on_cluster(OP.CLUSTER_ACTION)),
+    apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
+    apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
+    apis.OFFSET_COMMIT: Case(COMMIT, (READ_GROUP, READ)),
+    apis.OFFSET_FETCH: Case(o.OffsetFetchRequest(b"shop"), (SEE_GROUP,)),
+    apis.DESCRIBE_GROUPS: Case(o.DescribeGroupsRequest([b"shop"]), (SEE_GROUP,)),
+    apis.DELETE_GROUPS: Case(o.DeleteGroupsRequest([b"shop"]), ((OP.DELETE, KIND.GROUP, "shop"),)),
+    apis.REMOVE_MEMBERS: Case(o.RemoveMembersRequest(b"shop"), (ALTER_GROUP,)),
+    apis.RESET_OFFSETS: Case(o.ResetOffsetsRequest(b"shop", [o.ResetPartition(ORDERS, 0, 1)]), (ALTER_GROUP, READ)),
+    apis.ALTER_GROUP: Case(o.AlterGroupRequest(b"shop"), (ALTER_GROUP,)),
+    apis.LOOKUP: Case(lk.LookupRequest([lk.LookupPartition(ORDERS, 0)], "key", b"x"), (READ,)),
+    apis.DESCRIBE_INDEXES: Case(i.DescribeIndexesRequest([REF]), (SEE,)),
+    apis.DESCRIBE_COMPACTION: Case(k.DescribeCompactionRequest(partitions=[REF]), (SEE,)),
+    apis.RUN_COMPACTION: Case(k.RunCompactionRequest([REF]), (ALTER,)),
+    apis.DESCRIBE_BROKER: Case(b.DescribeBrokerRequest(), on_cluster(OP.DESCRIBE)),
+    apis.VERIFY_INDEXES: Case(i.VerifyIndexesRequest(ORDERS, 0), (SEE,)),
+    apis.REBUILD_INDEXES: Case(i.RebuildIndexesRequest([REF]), (ALTER,)),
+    apis.DESCRIBE_HISTORY: Case(h.DescribeHistoryRequest(), on_cluster(OP.DESCRIBE)),
+    apis.ALTER_USERS: Case(
+        s.AlterUsersRequest([s.UserChange(s.Change.DELETE, "bob")]), ((OP.DELETE, KIND.USER, "bob"),)
+    ),
+    apis.ALTER_TOKENS: Case(
+        s.AlterTokensRequest([s.TokenChange(s.Change.DELETE, "bob", "0" * 16)]), ((OP.ALTER, KIND.USER, "bob"),)
+    ),
+    apis.DESCRIBE_ACLS: Case(s.DescribeAclsRequest(), on_cluster(OP.DESCRIBE)),
+    apis.ALTER_ACLS: Case(s.AlterAclsRequest(enabled=False), on_cluster(OP.ALTER)),
+    apis.CHECK_ACCESS: Case(s.CheckAccessRequest(ANN, OP.READ, KIND.TOPIC, "orders"), on_cluster(OP.DESCRIBE)),
+    apis.DESCRIBE_QUOTAS: Case(s.DescribeQuotasRequest(), on_cluster(OP.DESCRIBE)),
+    apis.ALTER_QUOTA: Case(s.AlterQuotaRequest("User:*"), on_cluster(OP.ALTER)),
+}
+OPEN = {apis.API_VERSIONS, apis.AUTHENTICATE}
+TO_ALL_USERS = {apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESCRIBE_USERS, apis.DESCRIBE_TOKENS}
+"""They show what may be seen; tested one by one below."""
+
+
+def needs_text(api: Api) -> str:
+    """What docs/operations/security.md says of it."""
+    if api in OPEN:
+        return "nothing"
+    if api in TO_ALL_USERS:
+        return "a login; shows what may be described"
+    if api is apis.ALTER_USERS:
+        return "create, alter or delete on user, as is asked"
+    return ", ".join(f"{operation} on {kind}" for operation, kind, _ in CASES[api].rules)
+
+
+class World:
+    """A guard before a handler that notes what reaches it."""
+
+    def __init__(self, *rules: Acl, enabled: bool = True) -> None:
+        topics = {
+            name: TopicState(name, topic_id, {}, (PartitionState(topic_id, 0, (1,), (1,), (), 1, 1, 0),))
+            for name, topic_id in (("orders", ORDERS), ("secrets", SECRETS))
+        }
+        self.image = MetadataImage(
+            "c",
+            topics_by_name=topics,
+            topics_by_id={topic.topic_id: topic for topic in topics.values()},
+            groups=GroupsImage(OFFSETS, (OffsetsPartition(0, 1, 1),)),
+            security=SecurityView(enabled=True, acls=tuple(sorted(rules)), index=1) if enabled else NO_SECURITY,
+        )
+        self.guard = RequestAuthorizer(lambda: self.image, BrokerMetrics(Metrics()), lambda *_: None)
+        self.reached: list[ServiceRequest] = []
+        self.answer: Any = None
+
+    def ask(self, api: Api, message: m.Message, peer: Peer | None = None, payload: bytes = b"") -> ServiceResult:
+        request = ServiceRequest(peer or Peer(principal=ANN), message, memoryview(bytearray(payload)))
+        return self.guard.authorize(OPERATIONS[api.request], request, self._handle)
+
+    def _handle(self, request: ServiceRequest) -> ServiceResult:
+        self.reached.append(request)
+        answer: ServiceResult = self.answer
+        return answer
+
+
+def allow(operation: Operation, kind: ResourceKind, pattern: str, principal: str = ANN) -> Acl:
+    return Acl(principal, operation, kind, pattern)
+
+
+def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None) -> bool:
+    """Was it refused whole, or every item of it, and no handler asked?"""
+    try:
+        reply = world.ask(api, message, peer)
+    except NotAuthorized:
+        return not world.reached
+    each = OPERATIONS[api.request].permission.each
+    if world.reached or each is None:
+        return False
+    assert isinstance(reply, Reply)
+    results = getattr(reply.message, each.answers)
+    return bool(results) and all(result.error == NotAuthorized.code for result in results)
+
+
+def test_every_api_says_what_it_needs() -> None:
+    assert set(OPERATIONS) == {api.request for api in APIS.values() if api not in OPEN}
+    assert {*CASES, *OPEN, *TO_ALL_USERS} == set(APIS.values())
+
+
+@pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
+def test_the_document_says_what_is_needed(api: Api) -> None:
+    assert f"| {api.name} | {needs_text(api)} |\n" in SECURITY
+
+
+def test_rules_can_be_made_about_what_is_asked_for_and_nothing_else() -> None:
+    asked: dict[ResourceKind, set[Operation]] = {KIND.USER: {OP.CREATE, OP.ALTER, OP.DESCRIBE}}
+    for case in CASES.values():
+        for operation, kind, _ in case.rules:
+            asked.setdefault(kind, set()).add(operation)
+    assert {kind: operations | {OP.ALL} for kind, operations in asked.items()} == {
+        kind: set(operations) for kind, operations in ACL_OPERATIONS.items() if kind is not KIND.ALL
+    }
+
+
+@pytest.mark.parametrize("api", CASES, ids=lambda api: api.name)
+def test_every_api_is_denied_unless_a_rule_allows_it(api: Api) -> None:
+    case = CASES[api]
+    rules = [allow(*rule) for rule in case.rules]
+    everything_else = [allow(OP.ALL, kind, f"other-{kind}") for kind in (KIND.TOPIC, KIND.GROUP, KIND.USER)]
+    for principal in ("anonymous", "User:bob", "User:", ""):
+        assert refused(World(*rules), api, case.message, Peer(principal=principal)), principal
+    others = [rule for rule in everything_else if api is not apis.INIT_PRODUCER_ID]
+    assert refused(World(*others), api, case.message)
+    for missing in rules:
+        assert refused(World(*others, *(rule for rule in rules if rule != missing)), api, case.message), str(missing)
+    right = World(*rules)
+    right.ask(api, case.message)
+    assert [request.message for request in right.reached] == [case.message]
+    denied = World(*rules, msgspec.structs.replace(rules[0], pattern="*", allow=False))
+    assert refused(denied, api, case.message)
+
+
+@pytest.mark.parametrize("api", [*CASES, *TO_ALL_USERS], ids=lambda api: api.name)
+def test_a_stranger_gets_nothing(api: Api) -> None:
+    message = CASES[api].message if api in CASES else api.request()
+    assert refused(World(allow(OP.ALL, KIND.ALL, "*")), api, message, Peer())
+
+
+@pytest.mark.parametrize("api", [*CASES, *TO_ALL_USERS], ids=lambda api: api.name)
+def test_without_access_control_everything_goes_through_as_it_is(api: Api) -> None:
+    message = CASES[api].message if api in CASES else api.request()
+    world = World(enabled=False)
+    world.ask(api, message, Peer())
+    assert world.reached[0].message is message
+
+
+# -- requests that are allowed in part ----------------------------------------------------------------------------
+
+
+def test_a_produce_to_two_topics_may_be_allowed_for_one() -> None:
+    world = World(allow(OP.WRITE, KIND.TOPIC, "orders"))
+    world.answer = Reply(m.ProduceResponse([m.ProduceResult(topic_id=ORDERS, partition=0, base_offset=7)]))
+    parts = [m.ProducePartition(SECRETS, 0, 3), m.ProducePartition(ORDERS, 0, 4), m.ProducePartition(9, 0, 2)]
+    reply = world.ask(apis.PRODUCE, m.ProduceRequest(parts), payload=b"aaabbbbcc")
+    assert isinstance(reply, Reply)
+    assert [(r.topic_id, r.error, r.base_offset) for r in reply.message.partitions] == [  # type: ignore[attr-defined]
+        (SECRETS, NotAuthorized.code, -1),
+        (ORDERS, 0, 7),
+        (9, UnknownTopicId.code, -1),
+    ]
+    (request,) = world.reached
+    assert bytes(request.payload) == b"bbbb"
+
+
+def test_what_has_no_answer_is_refused_whole() -> None:
+    """acks=0: nobody could be told which partition was not allowed."""
+    world = World(allow(OP.WRITE, KIND.TOPIC, "orders"))
+    message = m.ProduceRequest([m.ProducePartition(ORDERS, 0), m.ProducePartition(SECRETS, 0)], acks=0)
+    with pytest.raises(NotAuthorized):
+        world.ask(apis.PRODUCE, message)
+    assert not world.reached
+
+
+async def test_a_fetch_that_is_refused_in_part_does_not_wait() -> None:
+    world = World(allow(OP.READ, KIND.TOPIC, "orders"))
+    later: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    world.answer = later
+    message = m.FetchRequest([m.FetchPartition(ORDERS, 0), m.FetchPartition(SECRETS, 0)], max_wait_ms=60_000)
+    result = world.ask(apis.FETCH, message)
+    assert isinstance(result, Awaitable)
+    assert world.reached[0].message.max_wait_ms == 0  # type: ignore[attr-defined]
+    later.set_result(Reply(m.FetchResponse([m.FetchResult(topic_id=ORDERS, size=2)]), (b"xy",)))
+    reply = await result
+    assert reply is not None
+    assert [r.error for r in reply.message.partitions] == [0, NotAuthorized.code]  # type: ignore[attr-defined]
+    assert reply.payload == (b"xy",)
+
+
+def test_everybodys_offsets_are_a_topic_like_others() -> None:
+    message = m.FetchRequest([m.FetchPartition(OFFSETS, 0)])
+    assert refused(World(allow(OP.READ, KIND.TOPIC, "orders")), apis.FETCH, message)
+    world = World(allow(OP.READ, KIND.TOPIC, "__consumer_offsets"))
+    world.ask(apis.FETCH, message)
+    assert world.reached
+
+
+# -- listings -----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("api", [apis.METADATA, apis.DESCRIBE_TOPICS, apis.DESCRIBE_LOGS, apis.DESCRIBE_PARTITIONS])
+def test_all_topics_are_those_that_may_be_seen(api: Api) -> None:
+    one = World(allow(OP.READ, KIND.TOPIC, "orders"))
+    one.ask(api, api.request())
+    assert one.reached[0].message.topics == ["orders"]  # type: ignore[attr-defined]
+    everything = World(allow(OP.DESCRIBE, KIND.TOPIC, "*"))
+    everything.ask(api, api.request())
+    assert everything.reached[0].message.topics is None  # type: ignore[attr-defined]
+
+
+def test_nobody_learns_whether_there_is_a_topic_that_he_may_not_see() -> None:
+    world = World(allow(OP.READ, KIND.TOPIC, "orders"))
+    gone = m.TopicInfo(name="nothing", error=80, message="there is no topic")
+    world.answer = Reply(
+        m.MetadataResponse(
+            "c", 1, 1, [], [m.TopicInfo(name="secrets", topic_id=SECRETS), gone, m.TopicInfo(name="orders")]
+        )
+    )
+    reply = world.ask(apis.METADATA, m.MetadataRequest(["secrets", "nothing", "orders"]))
+    assert isinstance(reply, Reply)
+    secrets, nothing, orders = reply.message.topics  # type: ignore[attr-defined]
+    assert secrets.error == nothing.error == NotAuthorized.code
+    assert (secrets.topic_id, secrets.message.replace("secrets", "X")) == (0, nothing.message.replace("nothing", "X"))
+    assert orders.error == 0
+
+
+def test_nobody_learns_names_of_topics_by_trying_ids() -> None:
+    """Ids are small numbers, and a refusal by id told the name that belongs to it."""
+    world = World(allow(OP.READ, KIND.TOPIC, "orders"))
+    asked = m.FetchRequest([m.FetchPartition(topic_id, 0) for topic_id in (SECRETS, OFFSETS)])
+    reply = world.ask(apis.FETCH, asked)
+    assert isinstance(reply, Reply)
+    for topic_id, result in zip((SECRETS, OFFSETS), reply.message.partitions, strict=True):  # type: ignore[attr-defined]
+        assert (result.error, result.message) == (
+            NotAuthorized.code,
+            f"User:ann may not read topic of id {topic_id}",
+        )
+    with pytest.raises(NotAuthorized, match="of id 2"):
+        world.ask(apis.DESCRIBE_INDEXES, i.DescribeIndexesRequest([m.PartitionRef(SECRETS, 0)]))
+    with pytest.raises(NotAuthorized, match="write topic orders"):  # who may see it is told its name
+        world.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(ORDERS, 0)], acks=0))
+
+
+def test_why_a_broker_needs_attention_is_for_operators() -> None:
+    for rules, health in (((), []), ((allow(OP.DESCRIBE, KIND.CLUSTER, "*"),), ["the disk is full"])):
+        world = World(allow(OP.READ, KIND.TOPIC, "orders"), *rules)
+        world.answer = Reply(m.DescribeLogsResponse([], None, ["the disk is full"]))
+        reply = world.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest())
+        assert isinstance(reply, Reply)
+        assert reply.message.health == health  # type: ignore[attr-defined]
+
+
+def test_groups_that_may_be_seen() -> None:
+    world = World(allow(OP.READ, KIND.GROUP, "shop\\xff"))
+    assert world.guard.can_describe(Peer(principal=ANN), KIND.GROUP, resource_name(b"shop\xff"))
+    assert not world.guard.can_describe(Peer(principal=ANN), KIND.GROUP, "shop")
+    assert World(enabled=False).guard.can_describe(Peer(), KIND.GROUP, "shop")
+
+
+# -- tokens -------------------------------------------------------------------------------------------------------
+
+
+def test_a_token_is_good_for_its_scopes_only() -> None:
+    world = World(allow(OP.ALL, KIND.ALL, "*"))
+    reader = Peer(principal=ANN, scopes=(OP.READ,))
+    world.ask(apis.FETCH, CASES[apis.FETCH].message, reader)
+    world.ask(apis.LIST_OFFSETS, CASES[apis.LIST_OFFSETS].message, reader)
+    world.reached.clear()
+    for api in (apis.PRODUCE, apis.INIT_PRODUCER_ID, apis.DELETE_TOPICS, apis.ALTER_CONFIGS):
+        assert refused(world, api, CASES[api].message, reader), api.name
+
+
+def test_a_refusal_says_when_it_is_the_tokens() -> None:
+    """`acls check` would say that the user may."""
+    world = World(allow(OP.ALL, KIND.ALL, "*"))
+    reader = Peer(principal=ANN, scopes=(OP.READ,))
+    for api in (apis.INIT_PRODUCER_ID, apis.ALTER_CONFIGS):
+        with pytest.raises(NotAuthorized, match=f"this token of {ANN} may not"):
+            world.ask(api, CASES[api].message, reader)
+
+
+def test_questions_to_another_broker_are_cut_there() -> None:
+    """It knows the principal and not the token's scopes, so these must not matter for what it answers."""
+    for api in APIS.values():
+        if api.key in OF_BROKERS:
+            assert {operation for operation, *_ in CASES[api].rules} == {OP.DESCRIBE}
+    world = World(allow(OP.DESCRIBE, KIND.TOPIC, "orders"))
+
+    def ask(*scopes: Operation) -> None:
+        peer = Peer(principal=ANN, scopes=scopes)
+        message = c.DescribePartitionsRequest()
+        request = ServiceRequest(peer, message)
+        world.guard.authorize(OPERATIONS[type(message)], request, world._handle, remote=True)
+
+    ask()
+    ask(OP.DESCRIBE)
+    assert [request.message.topics for request in world.reached] == [None, None]  # type: ignore[attr-defined]
+    with pytest.raises(NotAuthorized):
+        ask(OP.CREATE)
+
+
+def test_a_rule_that_is_taken_away_counts_at_once() -> None:
+    world = World(allow(OP.READ, KIND.TOPIC, "orders"))
+    world.ask(apis.FETCH, CASES[apis.FETCH].message)
+    world.image = world.image.with_security(2, SecurityView(enabled=True, index=2))
+    world.reached.clear()
+    assert refused(world, apis.FETCH, CASES[apis.FETCH].message)
+
+
+def test_what_was_allowed_is_remembered_for_its_principal_api_and_topic_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(allow(OP.READ, KIND.TOPIC, "orders"), allow(OP.READ, KIND.TOPIC, "secrets", "User:bob"))
+    message = CASES[apis.FETCH].message
+    world.ask(apis.FETCH, message)
+    with monkeypatch.context() as patch:
+        patch.setattr(world.guard, "_evaluate", lambda *_: pytest.fail("a known answer is not worked out again"))
+        world.ask(apis.FETCH, message)
+    world.reached.clear()
+    assert refused(world, apis.FETCH, message, Peer(principal="User:bob"))
+    assert refused(world, apis.FETCH, message, Peer(principal=ANN, scopes=(OP.WRITE,)))
+    assert refused(world, apis.PRODUCE, CASES[apis.PRODUCE].message)
+    assert refused(world, apis.FETCH, m.FetchRequest([m.FetchPartition(SECRETS, 0)]))
+
+
+def test_what_is_remembered_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.broker.services.authorizer.MAX_GRANTED", 10)
+    world = World(allow(OP.READ, KIND.TOPIC, "*", "User:*"))
+    for number in range(50):
+        world.ask(apis.FETCH, CASES[apis.FETCH].message, Peer(principal=f"User:{number}"))
+    assert len(world.guard._granted) <= 10
+
+
+def test_refusals_say_what_was_missing() -> None:
+    with pytest.raises(FlyqError, match="User:ann may not cluster_action cluster cluster"):
+        World().ask(apis.ELECT_LEADERS, CASES[apis.ELECT_LEADERS].message)

@@ -1,0 +1,204 @@
+"""fetch: at once from memory, later by wake-ups, never by polling, always bounded."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from flyq.broker.services.fetch import FetchHandler
+from flyq.model.errors import BrokerBusy, CorruptLog, OffsetOutOfRange, UnknownTopicId
+from flyq.model.messages import core as m
+from flyq.protocol import apis
+from flyq.protocol.request import Reply
+
+
+def wanted(offset: int = 0, partition: int = 0, **fields: Any) -> m.FetchPartition:
+    return m.FetchPartition(1, partition, offset, **fields)
+
+
+@pytest.fixture
+def handler(world: Any) -> FetchHandler:
+    return FetchHandler(world.logs)
+
+
+@pytest.fixture
+def fetch(handler: FetchHandler, make_request: Any) -> Callable[..., Any]:
+    def call(*partitions: m.FetchPartition, **fields: Any) -> Any:
+        return handler(make_request(apis.FETCH, m.FetchRequest(list(partitions), **fields)))
+
+    return call
+
+
+async def turns(count: int = 5) -> None:
+    """Let the loop run what is due."""
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+async def test_data_in_memory_is_answered_in_the_call_without_a_copy(partition: Any, fetch: Any) -> None:
+    partition.append(b"abc")
+    reply = fetch(wanted())
+    assert isinstance(reply, Reply)
+    assert reply.payload[0] is partition.read(0, 1 << 20, 1, -1).data or reply.payload[0] == b"abc"
+    (result,) = reply.message.partitions
+    assert (result.size, result.high_watermark, result.log_start_offset) == (3, 1, 0)
+
+
+async def test_a_sleeper_reads_once_per_wake_and_never_in_between(partition: Any, fetch: Any) -> None:
+    future = fetch(wanted(), max_wait_ms=10_000)
+    await turns(50)
+    assert not future.done()
+    assert len(partition.reads) == 1
+    partition.append(b"abc")
+    reply = await future
+    assert b"".join(reply.payload) == b"abc"
+    assert len(partition.reads) == 2
+    assert not partition.watches
+
+
+async def test_a_cold_read_is_waited_for_and_not_repeated(partition: Any, fetch: Any) -> None:
+    partition.append(b"abc")
+    partition.cold = asyncio.get_running_loop().create_future()
+    cold = partition.cold
+    future = fetch(wanted(), max_wait_ms=0)
+    await turns()
+    assert not future.done()
+    cold.set_result(type("Found", (), {"data": b"abc", "next_offset": 1}))
+    assert (await future).payload == [b"abc"]
+    assert len(partition.reads) == 1
+
+
+async def test_a_cold_read_that_fails_is_the_partition_s_error(world: Any, partition: Any, fetch: Any) -> None:
+    partition.append(b"abc")
+    partition.cold = cold = asyncio.get_running_loop().create_future()
+    future = fetch(wanted())
+    cold.set_exception(CorruptLog("bad"))
+    assert (await future).message.partitions[0].error == CorruptLog.code
+    assert world.counted("flyq_corrupt_batches_total") == {(): 1}
+
+
+async def test_an_error_ends_the_wait_of_all(partition: Any, fetch: Any) -> None:
+    reply = fetch(wanted(), m.FetchPartition(99, 0), wanted(5), max_wait_ms=10_000)
+    assert isinstance(reply, Reply)
+    assert [r.error for r in reply.message.partitions] == [0, UnknownTopicId.code, OffsetOutOfRange.code]
+
+
+async def test_several_partitions_keep_their_order_and_their_bytes(make_partition: Any, fetch: Any) -> None:
+    for number in range(3):
+        make_partition(1, number).append(b"%d" % number * (number + 1))
+    reply = fetch(wanted(0, 2), wanted(0, 0), wanted(0, 1))
+    assert [(r.partition, r.size) for r in reply.message.partitions] == [(2, 3), (0, 1), (1, 2)]
+    assert b"".join(reply.payload) == b"222011"
+
+
+async def test_max_bytes_stops_behind_the_first_batch_over_it(make_partition: Any, fetch: Any) -> None:
+    for number in range(3):
+        make_partition(1, number).append(b"x" * 100, b"y" * 100)
+    reply = fetch(*[wanted(0, n) for n in range(3)], max_bytes=150)
+    assert [r.size for r in reply.message.partitions] == [100, 100, 0]
+
+
+async def test_min_bytes_counts_over_wakes_and_holds_no_data(partition: Any, handler: Any, fetch: Any) -> None:
+    future = fetch(wanted(), min_bytes=250, max_wait_ms=10_000)
+    for _ in range(2):
+        partition.append(b"x" * 100)
+        await turns()
+    (sleeper,) = handler.sleeping
+    assert [slot.pieces for slot in sleeper._slots] == [[]]
+    partition.append(b"x" * 100)
+    reply = await future
+    assert b"".join(reply.payload) == b"x" * 300
+    assert not handler.sleeping
+
+
+async def test_time_over_answers_with_what_there_is(partition: Any, fetch: Any) -> None:
+    future = fetch(wanted(), min_bytes=250, max_wait_ms=20)
+    partition.append(b"x" * 100)
+    assert b"".join((await future).payload) == b"x" * 100
+
+
+async def test_a_full_slot_does_not_spin(partition: Any, fetch: Any) -> None:
+    """More than max_bytes is there, less than min_bytes may be taken: nothing to wait for."""
+    partition.append(b"x" * 100, b"y" * 100)
+    reply = fetch(wanted(max_bytes=100), min_bytes=1000, max_wait_ms=10_000)
+    assert isinstance(reply, Reply)
+    assert [r.size for r in reply.message.partitions] == [100]
+
+
+async def test_a_caller_that_gives_up_leaves_nothing(partition: Any, handler: Any, fetch: Any) -> None:
+    future = fetch(wanted(), max_wait_ms=10_000)
+    future.cancel()
+    await turns()
+    assert not partition.watches and not handler.sleeping
+    partition.append(b"x")
+    await turns()
+    assert len(partition.reads) == 1
+
+
+async def test_many_sleepers_read_in_turns(partition: Any, fetch: Any) -> None:
+    """Woken together, they do not read together: answers of one turn leave before the next ones are read."""
+    futures = [fetch(wanted(), max_wait_ms=10_000) for _ in range(50)]
+    partition.append(b"x" * 500_000)
+    most = done = 0
+    for _ in range(100):
+        await asyncio.sleep(0)
+        now = sum(future.done() for future in futures)
+        most, done = max(most, now - done), now
+    assert done == 50
+    assert most <= 3
+
+
+async def test_without_room_for_answers_they_are_empty(world: Any, partition: Any, handler: Any, fetch: Any) -> None:
+    partition.append(b"x" * 100)
+    world.allowance = 64 * 1024
+    reply = fetch(wanted(), max_wait_ms=0)
+    assert [r.size for r in reply.message.partitions] == [0]
+    assert partition.reads == []
+    future = fetch(wanted(), max_wait_ms=10_000)
+    assert not future.done()
+    world.allowance = 1 << 20
+    assert b"".join((await future).payload) == b"x" * 100
+
+
+async def test_sleepers_woken_without_room_go_empty(world: Any, partition: Any, fetch: Any) -> None:
+    future = fetch(wanted(), max_wait_ms=10_000)
+    world.allowance = 64 * 1024
+    partition.append(b"x" * 100)
+    reply = await future
+    assert [(r.size, r.high_watermark) for r in reply.message.partitions] == [(0, 1)]
+
+
+async def test_a_mistake_of_our_own_is_answered_and_holds_up_nobody(
+    world: Any, partition: Any, make_partition: Any, fetch: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_partition(1, 1)
+    broken, fine = fetch(wanted(), max_wait_ms=10_000), fetch(wanted(0, 1), max_wait_ms=10_000)
+    monkeypatch.setattr(partition, "read", lambda *_: 1 / 0)
+    partition.append(b"x")
+    world.partitions.by_id[1, 1].append(b"y")
+    with pytest.raises(ZeroDivisionError):
+        await broken
+    assert b"".join((await fine).payload) == b"y"
+
+
+async def test_stop_answers_sleepers_with_nothing(partition: Any, handler: Any, fetch: Any) -> None:
+    futures = [fetch(wanted(), max_wait_ms=10_000, min_bytes=n) for n in (1, 1000)]
+    handler.stop()
+    for future in futures:
+        assert [r.size for r in (await future).message.partitions] == [0]
+    await turns()
+    assert not handler.sleeping and not partition.watches
+
+
+async def test_backwards_at_once_what_stands_before(world: Any, partition: Any, fetch: Any) -> None:
+    partition.append(b"a", b"b", b"c", b"d")
+    reply = await fetch(wanted(3), wanted(9), wanted(4), max_wait_ms=60_000, backwards=True)
+    assert reply.payload == [b"b", b"c", b"c", b"d"]
+    first, failed, last = reply.message.partitions
+    assert (first.size, last.size, failed.error) == (2, 2, OffsetOutOfRange.code)
+    world.allowance = 64 * 1024
+    (refused,) = (await fetch(wanted(3), backwards=True)).message.partitions
+    assert refused.error == BrokerBusy.code

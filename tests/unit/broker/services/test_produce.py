@@ -1,0 +1,200 @@
+"""produce: order, acknowledgements, time-outs, checks in a worker."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from flyq.broker.services.produce import ProduceHandler
+from flyq.model.errors import InternalTopic, InvalidRequest, RejectedByValidator, RequestTimedOut, StorageFull
+from flyq.model.messages import core as m
+from flyq.protocol import apis
+from flyq.protocol.request import Reply
+from flyq.records.builder import build_batch
+from flyq.records.message import Message
+from flyq.security.validation.isolation import Isolation
+from flyq.security.validation.validators import RULES
+
+
+def batch(*values: bytes, key: bytes | None = None) -> bytearray:
+    return build_batch([Message(value, key) for value in values], now_ms=1)
+
+
+@pytest.fixture
+def handler(world: Any) -> ProduceHandler:
+    return ProduceHandler(world.logs)
+
+
+@pytest.fixture
+def produce(handler: ProduceHandler, make_request: Any) -> Callable[..., Any]:
+    def call(*batches: bytes | bytearray, ids: list[tuple[int, int]] | None = None, **fields: Any) -> Any:
+        where = ids or [(1, 0)] * len(batches)
+        parts = [m.ProducePartition(t, p, len(data)) for (t, p), data in zip(where, batches, strict=True)]
+        return handler(make_request(apis.PRODUCE, m.ProduceRequest(parts, **fields), b"".join(batches)))
+
+    return call
+
+
+async def test_an_outcome_that_is_known_is_answered_in_the_call(world: Any, partition: Any, produce: Any) -> None:
+    reply = produce(batch(b"a", b"b"))
+    assert isinstance(reply, Reply)
+    assert (reply.message.partitions[0].base_offset, reply.message.partitions[0].next_offset) == (0, 1)
+    assert world.counted("flyq_topic_received_records_total") == {("orders",): 2}
+
+
+async def test_the_append_happens_before_the_call_returns(partition: Any, produce: Any) -> None:
+    partition.answers_later = True
+    replies = [produce(batch(b"%d" % n)) for n in range(3)]
+    assert len(partition.produced) == 3
+    assert not any(reply.done() for reply in replies)
+    for n, future in reversed(list(enumerate(partition.pending))):
+        future.set_result(type("Outcome", (), {"base_offset": n, "next_offset": n + 1, "offsets": ()}))
+    assert [(await reply).message.partitions[0].base_offset for reply in replies] == [0, 1, 2]
+
+
+async def test_acks_0_has_no_answer_and_errors_are_dropped(partition: Any, produce: Any) -> None:
+    assert produce(batch(b"a"), acks=0) is None
+    assert produce(b"garbage", acks=0) is None
+    partition.answers_later = True
+    nothing = produce(batch(b"a"), acks=0)
+    partition.pending[0].set_exception(StorageFull("full"))
+    assert await nothing is None  # an error that nobody fetched would be reported here
+    assert [acks for _, acks in partition.produced] == [0, 0]
+
+
+async def test_acks_0_ends_when_the_last_append_is_done(partition: Any, make_partition: Any, produce: Any) -> None:
+    """I18: until then the request's bytes are in use."""
+    other = make_partition(1, 1)
+    partition.answers_later = other.answers_later = True
+    nothing = produce(batch(b"a"), batch(b"b"), b"garbage", ids=[(1, 0), (1, 1), (1, 0)], acks=0)
+    other.pending[0].set_result(None)
+    await asyncio.sleep(0)
+    assert not nothing.done()
+    partition.pending[0].set_result(None)
+    assert await nothing is None
+
+
+async def test_a_time_out_is_an_unknown_outcome(world: Any, partition: Any, produce: Any) -> None:
+    partition.answers_later = True
+    reply = await produce(batch(b"a"), timeout_ms=1)
+    assert reply.message.partitions[0].error == RequestTimedOut.code
+    assert "may still be in the log" in reply.message.partitions[0].message
+    partition.pending[0].set_exception(StorageFull("late"))
+    await asyncio.sleep(0)
+    assert world.counted("flyq_request_item_errors_total") == {("produce", str(RequestTimedOut.code)): 1}
+
+
+async def test_a_reply_in_time_says_when_the_late_appends_are_done(
+    partition: Any, make_partition: Any, produce: Any
+) -> None:
+    """I18: the request's bytes are in use until then."""
+    other = make_partition(1, 1)
+    partition.answers_later = other.answers_later = True
+    reply = await produce(batch(b"a"), batch(b"b"), ids=[(1, 0), (1, 1)], timeout_ms=1)
+    partition.pending[0].set_exception(StorageFull("late"))
+    await asyncio.sleep(0)
+    assert not reply.settled.done()
+    other.pending[0].set_result(None)
+    async with asyncio.timeout(5):
+        await reply.settled
+    in_time = produce(batch(b"c"))
+    partition.pending[1].set_exception(StorageFull("full"))
+    assert (await in_time).settled is None
+
+
+async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_partition: Any, produce: Any) -> None:
+    other = make_partition(1, 1)
+    partition.answers_later = True
+    future = produce(batch(b"a"), batch(b"b"), ids=[(1, 0), (1, 1)])
+    partition.pending[0].set_exception(StorageFull("full"))
+    reply = await future
+    assert [r.error for r in reply.message.partitions] == [StorageFull.code, 0]
+    assert len(other.produced) == 1
+
+
+async def test_an_error_of_our_own_making_fails_the_request(partition: Any, produce: Any) -> None:
+    partition.answers_later = True
+    future = produce(batch(b"a"))
+    partition.pending[0].set_exception(ZeroDivisionError())
+    with pytest.raises(ZeroDivisionError):
+        await future
+
+
+async def test_internal_topics_are_not_written(make_partition: Any, produce: Any) -> None:
+    own = make_partition(1, 0, topic="__consumer_offsets")
+    assert produce(batch(b"a")).message.partitions[0].error == InternalTopic.code
+    assert own.produced == []
+
+
+async def test_sizes_must_add_up(partition: Any, handler: Any, make_request: Any) -> None:
+    request = m.ProduceRequest([m.ProducePartition(1, 0, 5), m.ProducePartition(1, 0, 5)])
+    with pytest.raises(InvalidRequest, match="10 bytes"):
+        handler(make_request(apis.PRODUCE, request, b"x" * 11))
+    assert handler(make_request(apis.PRODUCE, m.ProduceRequest([]), b"")).message.partitions == []
+
+
+async def test_checks_in_a_worker_keep_the_order(make_partition: Any, produce: Any) -> None:
+    partition = make_partition(validate_records="full")
+    batches = [batch(*[b"%d" % n] * (3000 if n % 3 == 0 else 1)) for n in range(30)]
+    replies = [produce(data) for data in batches]
+    assert partition.produced == []
+    assert [(await reply).message.partitions[0].base_offset for reply in replies] == list(range(30))
+    assert [data for data, _ in partition.produced] == [bytes(data) for data in batches]
+
+
+async def test_a_rejected_batch_lets_the_next_ones_through(make_partition: Any, handler: Any, produce: Any) -> None:
+    partition = make_partition(validators="key-required")
+    replies = [produce(batch(b"%d" % n, key=None if n % 2 else b"k")) for n in range(6)]
+    errors = [(await reply).message.partitions[0].error for reply in replies]
+    assert errors == [0, RejectedByValidator.code] * 3
+    assert len(partition.produced) == 3
+    assert handler._turns == {}
+
+
+async def test_a_topic_that_needs_checks_no_longer_still_waits_its_turn(
+    make_partition: Any, produce: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gate = threading.Event()
+
+    def wait(topic: str, batch: Any) -> None:
+        gate.wait(10)
+
+    monkeypatch.setitem(RULES, "test-wait", lambda _: wait)
+    partition = make_partition(validators="test-wait")
+    first = produce(batch(b"first"))
+    partition.config = type(partition.config)()
+    second = produce(batch(b"second"))
+    await asyncio.sleep(0.01)
+    assert partition.produced == []
+    gate.set()
+    await first
+    await second
+    assert [b"first" in data for data, _ in partition.produced] == [True, False]
+
+
+async def test_a_slow_validator_of_one_topic_does_not_keep_others_waiting(
+    world: Any, make_partition: Any, produce: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It took all threads for validators that are not FlyQ's own."""
+    go_on = threading.Event()
+
+    def check(self: Isolation, topic: str, *about: Any) -> None:
+        if topic == "slow":
+            go_on.wait(30)
+
+    monkeypatch.setattr(Isolation, "check", check)
+    for number in range(9):
+        make_partition(1, number, "slow", validators="python:slow")
+    make_partition(2, 0, "quick", validators="python:quick")
+    slow = [produce(batch(b"a"), ids=[(1, number)]) for number in range(9)]
+    try:
+        reply = await asyncio.wait_for(produce(batch(b"b"), ids=[(2, 0)]), 5)
+        assert not reply.message.partitions[0].error and not any(one.done() for one in slow)
+    finally:
+        go_on.set()
+    assert [(await one).message.partitions[0].error for one in slow] == [0] * 9
+    world.logs.isolation.close()

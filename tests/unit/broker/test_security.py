@@ -1,0 +1,115 @@
+"""Who is told what: quotas that come and go, damage that is noted once, changes with all their names."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
+from flyq.broker.security import SecurityServices
+from flyq.broker.services.audit import Auditor
+from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.settings import BrokerSettings
+from flyq.broker.telemetry import BrokerMetrics
+from flyq.host.clock import ManualClock
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import NotAuthorized, UnknownTopicId
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
+from flyq.model.request import ServiceRequest
+from flyq.model.security import Quota, SecurityView
+from flyq.net.registry import ConnectionRegistry
+from flyq.protocol.request import Peer, Reply
+from flyq.security.audit.files import contents
+from flyq.security.audit.log import read_line
+from flyq.telemetry.metrics import Metrics
+
+PEER = Peer(remote="10.0.0.1:5", principal="User:ann")
+
+
+class Rig:
+    """The guards of a broker whose metadata and health a test makes."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = str(folder)
+        self.registry = ConnectionRegistry(lambda _: None)
+        self.damaged: list[str] = []
+        self.image = MetadataImage("c")
+        self.told: Any = None
+        clock = ManualClock()
+        settings, metrics = BrokerSettings(self.folder), BrokerMetrics(Metrics())
+        self.guards = SecurityServices(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
+        self.guards.start(self.registry, SimpleNamespace(machine=self, tell=self._tell), self.facts)  # type: ignore[arg-type]
+
+    def _tell(self, told: Any) -> None:
+        self.told = told
+
+    def facts(self) -> HealthFacts:
+        return HealthFacts(damaged=list(self.damaged))
+
+    def set_quotas(self, **limits: int) -> None:
+        before = self.image
+        quotas = {PEER.principal: Quota(PEER.principal, limits)} if limits else {}
+        view = SecurityView(quotas=quotas)
+        self.image = MetadataImage("c", security=view)
+        self.told(before, self.image, None)
+
+    async def events(self) -> list[tuple[str, str, str, str]]:
+        """(event, who, about, outcome) of all but the first and the last."""
+        await self.guards.stop()
+        lines = [read_line(data) for _, file in contents(OsFileSystem(), self.folder) for data in file.splitlines()]
+        return [(line.event, line.who, line.about, line.outcome) for line in lines[1:-1]]
+
+
+@pytest.fixture
+async def rig(tmp_path: Path) -> Rig:
+    return Rig(tmp_path)
+
+
+async def test_connections_look_for_quotas_only_while_there_are_some(rig: Rig) -> None:
+    assert rig.registry.meter is None
+    rig.set_quotas(requests_per_second=1)
+    assert rig.registry.meter is rig.guards.quotas
+    rig.set_quotas()
+    assert rig.registry.meter is None
+    await rig.guards.stop()
+
+
+async def test_damage_is_noted_once(rig: Rig) -> None:
+    rig.damaged = ["orders-0: a batch fails its checksum"]
+    for _ in range(3):
+        rig.guards._look()
+    rig.damaged.append("orders-1: gone")
+    rig.guards._look()
+    assert await rig.events() == [
+        ("damage", "", "orders-0: a batch fails its checksum", ""),
+        ("damage", "", "orders-1: gone", ""),
+    ]
+
+
+async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
+    recover = c.RecoverPartitionRequest(7, 0, broker_id=2, reason="the disk of 1 is gone")
+    auditor = Auditor(lambda: rig.image, rig.guards.audit, lambda text, who: events.add(ADMIN, text, who=who))
+    auditor.denied(PEER, "recover_partition", UnknownTopicId("no refusal"))
+    auditor.denied(PEER, "recover_partition", NotAuthorized("User:ann may not cluster_action cluster"))
+    events = RecentEvents(ManualClock().wall_ms)
+    topics = [m.NewTopic(f"t{number}") for number in range(8)]
+    for message in (recover, m.CreateTopicsRequest(topics)):
+        operation = OPERATIONS[type(message)]
+        handle = auditor.audited(operation.name, operation.audit, lambda _: Reply(m.TopicsResponse([])))
+        handle(ServiceRequest(PEER, message))
+    assert await rig.events() == [
+        ("denied", "User:ann", "recover_partition", "User:ann may not cluster_action cluster"),
+        ("change", "User:ann", "recover partition 7-0 from broker 2: the disk of 1 is gone", ""),
+        ("change", "User:ann", "create topics t0, t1, t2, t3, t4, t5, t6, t7", ""),
+    ]
+
+
+async def test_who_may_not_see_metrics_is_noted(rig: Rig) -> None:
+    rig.guards.logins.kept_out("10.0.0.1:5", None)
+    assert await rig.events() == [("denied", "anonymous", "metrics", "they are for who may describe the cluster")]
