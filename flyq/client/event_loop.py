@@ -1,4 +1,4 @@
-"""Detects use of the asyncio client outside its event loop, which would hang or lose records."""
+"""Event loop support: cooperative yielding, and detecting use from the wrong loop, which would hang or lose records."""
 
 from __future__ import annotations
 
@@ -73,13 +73,17 @@ if hasattr(os, "register_at_fork"):
 
 
 class CooperativeYield:
-    """One producer's. `owed` are tasks whose cancellation is put off: they `pay` before they do anything else."""
+    """Yields to the event loop from calls that would otherwise never suspend.
+
+    A call yields after its work is done, so that later calls cannot overtake it. A cancelled call must have no effect,
+    so a cancellation during the yield is deferred to the task's next await. `deferred` holds those tasks.
+    """
 
     def __init__(self) -> None:
         self.owed: set[asyncio.Task[Any]] = set()
 
     async def take(self) -> None:
-        """Let the loop run once. Never ends as cancelled."""
+        """Yield to the event loop once, deferring any cancellation."""
         try:
             await asyncio.sleep(0)
         except asyncio.CancelledError as error:
@@ -89,7 +93,7 @@ class CooperativeYield:
             asyncio.get_running_loop().call_soon(self._cancel, task, error.args)
 
     async def pay(self) -> None:
-        """At the start of a call: be cancelled now if that is owed."""
+        """Deliver the current task's deferred cancellation, if any."""
         if asyncio.current_task() in self.owed:
             await asyncio.sleep(0)
 

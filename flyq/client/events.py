@@ -1,4 +1,4 @@
-"""What a client does, told to whoever wants to know: one optional callback, and the log."""
+"""Reports client events to the log and the optional `on_state` callback."""
 
 from __future__ import annotations
 
@@ -44,7 +44,13 @@ _LEVELS = {"disconnected": logging.INFO}
 
 
 class StateEvent(msgspec.Struct, frozen=True):
-    """Something that happened; `facts` are small values for logs and metrics."""
+    """A client event, passed to the `on_state` callback.
+
+    Attributes:
+        kind: The event name, such as `"connected"`.
+        message: A description for logs.
+        facts: Structured details for logs and metrics.
+    """
 
     kind: str
     message: str
@@ -55,14 +61,14 @@ OnState: TypeAlias = Callable[[StateEvent], None]
 
 
 class Notifier:
-    """Calls the hook, logs, and counts events by kind. A hook that raises harms nobody."""
+    """Logs and counts events and passes them to the callback, whose exceptions are logged."""
 
     def __init__(self, hook: OnState | None = None) -> None:
         self._hook = hook
         self.counts: dict[str, int] = dict.fromkeys(KINDS, 0)
 
     def emit(self, kind: str, message: str, *, quiet: bool = False, **facts: Any) -> None:
-        """Tell that `kind` happened; `quiet`: the same as before, so it is not worth a line of the log each time."""
+        """Report an event. `quiet` marks a repetition that should not clutter the log."""
         self.counts[kind] += 1
         level = logging.WARNING if kind in _LOUD and not quiet else _LEVELS.get(kind, logging.DEBUG)
         log.log(level, "%s: %s", kind, message)
@@ -71,4 +77,4 @@ class Notifier:
         try:
             self._hook(StateEvent(kind, message, facts))
         except Exception:
-            log.exception("the on_state hook failed")
+            log.exception("the on_state callback failed")

@@ -105,5 +105,5 @@ class ConsumerBatch(msgspec.Struct, frozen=True):
             FlyqError: See `GroupConsumer.commit`.
         """
         if self.committer is None:
-            raise UsageError("this consumer has no group to commit for: give it a group_id")
+            raise UsageError("commit() requires a consumer group; pass group_id to client.consumer()")
         await self.committer(self.offsets)

@@ -1,4 +1,4 @@
-"""The retry policy for record handlers."""
+"""Retry delays for requests, and the retry policy for record handlers."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Retry(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
-            raise UsageError(f"attempts is a number from 1 on, not {self.attempts!r}")
+            raise UsageError(f"attempts must be a positive integer, not {self.attempts!r}")
         self.bounds()
 
     def bounds(self) -> tuple[float, float]:
@@ -56,9 +56,9 @@ class Retry(msgspec.Struct, frozen=True):
             first = parse_duration_ms(low) / 1000
             longest = parse_duration_ms(high) / 1000 if dots else first
         except ConfigError as error:
-            raise UsageError(f"backoff is written like '1s..1m': {error.message}") from None
+            raise UsageError(f"backoff must have the form '1s..1m': {error.message}") from None
         if longest < first:
-            raise UsageError(f"backoff begins with its shorter time, not {self.backoff!r}")
+            raise UsageError(f"backoff must give the shorter delay first, not {self.backoff!r}")
         return first, longest
 
     def may_follow(self, attempt: int, error: Exception) -> bool:

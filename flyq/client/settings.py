@@ -1,4 +1,4 @@
-"""The settings of client, producer and consumer, with defaults and checks. Times are ms, sizes bytes."""
+"""Defaults and validation of client, producer and consumer settings. Times are in milliseconds and sizes in bytes."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _at_least(settings: Any, low: int, *names: str) -> None:
 
 
 class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one client; see docs/guides/client.md for the meanings."""
+    """Client settings; see docs/guides/client.md."""
 
     client_id: str = ""
     request_timeout_ms: int = 30_000
@@ -50,11 +50,11 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
         _at_least(self, 1, "metadata_max_age_ms")
         _at_least(self, 0, "close_timeout_ms")
         if not isinstance(self.client_id, str) or len(self.client_id) > 255:
-            raise UsageError("client_id is text of at most 255 characters")
+            raise UsageError("client_id must be a string of at most 255 characters")
 
 
 class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one producer."""
+    """Producer settings; see docs/guides/client.md."""
 
     acks: int | str = "all"
     enable_idempotence: bool | None = None
@@ -77,20 +77,20 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
         if self.max_request_bytes > MAX_PAYLOAD:
             raise UsageError(f"max_request_bytes can be at most {MAX_PAYLOAD}, not {self.max_request_bytes}")
         if self.linger_ms > self.delivery_timeout_ms:
-            raise UsageError("linger_ms is longer than delivery_timeout_ms: no record could ever be delivered")
+            raise UsageError("linger_ms must not exceed delivery_timeout_ms")
         codec_number(self.compression)
         self._check_idempotence()
 
     def _check_idempotence(self) -> None:
         if self.enable_idempotence not in (None, True, False):
-            raise UsageError(f"enable_idempotence is True, False or None, not {self.enable_idempotence!r}")
+            raise UsageError(f"enable_idempotence must be True, False or None, not {self.enable_idempotence!r}")
         if self.enable_idempotence and self.acks_number != -1:
             raise UsageError(f"enable_idempotence needs acks='all', not {self.acks!r}")
         if self.idempotent and self.delivery_timeout_ms > MAX_IDEMPOTENT_DELIVERY_MS:
             raise UsageError(
                 f"delivery_timeout_ms of an idempotent producer can be at most {MAX_IDEMPOTENT_DELIVERY_MS}, not "
-                f"{self.delivery_timeout_ms}: brokers forget a producer some time after its last batch; "
-                "or set enable_idempotence=False"
+                f"{self.delivery_timeout_ms}, because brokers expire producer state; lower it or set "
+                "enable_idempotence=False"
             )
 
     @property
@@ -100,12 +100,11 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def acks_number(self) -> int:
-        """As on the wire."""
         return ACKS[self.acks]
 
 
 class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one consumer."""
+    """Consumer settings; see docs/guides/client.md."""
 
     auto_offset_reset: str = "latest"
     fetch_max_wait_ms: int = 500
@@ -119,7 +118,7 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.auto_offset_reset not in RESETS:
-            raise UsageError(f"auto_offset_reset is one of {', '.join(RESETS)}, not {self.auto_offset_reset!r}")
+            raise UsageError(f"auto_offset_reset must be one of {', '.join(RESETS)}, not {self.auto_offset_reset!r}")
         _at_least(self, 0, "fetch_max_wait_ms", "fetch_min_bytes")
         _at_least(self, 1, "max_poll_records", "max_decompressed_bytes")
         _at_least(self, KIB, "fetch_max_bytes", "max_partition_fetch_bytes", "prefetch_bytes")
@@ -143,19 +142,18 @@ class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
         for name, value, most in (("group_id", self.group_id, MAX_GROUP_ID),
                                   ("group_instance_id", self.instance, MAX_INSTANCE_ID)):  # fmt: skip
             if value is not None and not 1 <= len(value) <= most:
-                raise UsageError(f"{name} has 1 to {most} bytes, not {len(value)}")
+                raise UsageError(f"{name} must be 1 to {most} bytes long, not {len(value)}")
         if not isinstance(self.assignor, str) or len(self.assignor) > 100:
-            raise UsageError("partition_assignment_strategy is the name of an assignor")
+            raise UsageError("partition_assignment_strategy must be the name of an assignor")
         if not isinstance(self.enable_auto_commit, bool):
-            raise UsageError(f"enable_auto_commit is True or False, not {self.enable_auto_commit!r}")
+            raise UsageError(f"enable_auto_commit must be True or False, not {self.enable_auto_commit!r}")
         _at_least(self, 1_000, "max_poll_interval_ms")
         _at_least(self, 10, "auto_commit_interval_ms")
 
 
 def id_bytes(name: str, value: str | bytes) -> bytes:
-    """An id as it goes over the wire. Raises `UsageError`."""
     if isinstance(value, str):
         return value.encode("utf-8", "surrogateescape")
     if not isinstance(value, bytes):
-        raise UsageError(f"{name} is text or bytes, not {value!r}")
+        raise UsageError(f"{name} must be str or bytes, not {value!r}")
     return value

@@ -1,4 +1,4 @@
-"""Calling what users give: handlers of `run` and rebalance listeners."""
+"""Invokes application callbacks: record handlers and rebalance listeners."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ async def test_unreachable_names_every_address_and_what_came_back(nobody: str) -
 
 async def test_an_older_broker_is_told_from_a_broken_one(broker: FakeBroker) -> None:
     broker.missing_apis = {apis.FETCH.key}
-    with pytest.raises(e.BrokerUnreachable, match="does not speak version 1 of fetch"):
+    with pytest.raises(e.BrokerUnreachable, match="does not support version 1 of fetch"):
         async with flyq.connect(broker.address):
             pass
 

@@ -391,7 +391,7 @@ async def test_a_pause_does_not_hide_what_the_user_must_be_told(broker: FakeBrok
         await until(consumer, lambda state: state.error is not None)
         consumer.pause()
         consumer.resume()
-        with pytest.raises(e.UnknownTopicId, match="made again"):
+        with pytest.raises(e.UnknownTopicId, match="recreated"):
             async with asyncio.timeout(5):
                 await consumer.getone()
 
@@ -540,7 +540,7 @@ async def test_a_bomb_costs_no_memory(broker: FakeBroker, client: Client) -> Non
         await consumer.position(T0)
         tracemalloc.start()
         try:
-            with pytest.raises(e.CorruptBatch, match="inflate"):
+            with pytest.raises(e.CorruptBatch, match="would decompress"):
                 await consumer.getone()
             assert tracemalloc.get_traced_memory()[1] < 4 << 20
         finally:
@@ -556,7 +556,7 @@ async def test_a_cut_off_answer_is_damage_not_silence(broker: FakeBroker, client
 
     broker.script(apis.FETCH, cut)
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
-        with pytest.raises(e.CorruptBatch, match="cut off"):
+        with pytest.raises(e.CorruptBatch, match="truncated"):
             await consumer.getone()
         consumer.seek(T0, 0)
         assert (await consumer.getone()).offset == 0
@@ -574,7 +574,7 @@ async def test_skipping_damage_does_not_skip_the_records_before_it(broker: FakeB
         assert (await consumer.getone()).offset == 0
         assert consumer.skip_corrupt() == {}, "its turn has not come: nine records stand before it"
         assert [r.offset for r in await take(consumer, 9)] == list(range(1, 10))
-        with pytest.raises(e.CorruptBatch, match="cut off"):
+        with pytest.raises(e.CorruptBatch, match="truncated"):
             await consumer.getone()
         assert consumer.skip_corrupt() == {T0: 11}
         assert [r.offset for r in await take(consumer, 9)] == list(range(11, 20))
@@ -766,7 +766,7 @@ async def test_a_topic_made_again_is_read_from_its_start(broker: FakeBroker, cli
         await take(consumer, 20)
         fill(broker.add_topic("t").logs[0], 3)
         assert [r.offset for r in await take(consumer, 3)] == [0, 1, 2]
-    assert "made again" in events.of("offset_reset")[0].message
+    assert "recreated" in events.of("offset_reset")[0].message
 
 
 async def test_a_topic_made_again_inside_a_batch_is_read_from_its_start(

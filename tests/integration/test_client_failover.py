@@ -264,7 +264,7 @@ async def test_no_leader_says_why(cluster: FakeCluster) -> None:
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client:
         cluster.lead(0, 0)
         async with client.producer(delivery_timeout_ms=300) as producer:
-            with pytest.raises(e.DeliveryTimeout, match="t-0 has no leader now: nobody may lead") as caught:
+            with pytest.raises(e.DeliveryTimeout, match="t-0 has no leader: nobody may lead") as caught:
                 await producer.send_and_wait("t", b"a", partition=0)
             assert caught.value.details["outcome"] == "not written"
 

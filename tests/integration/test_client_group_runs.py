@@ -349,7 +349,7 @@ async def test_bad_settings(broker: FakeBroker, groups: FakeGroups, client: Clie
                 await consumer.run(print, **wrong)
         running = asyncio.ensure_future(consumer.run(print))
         await asyncio.sleep(0)
-        with pytest.raises(e.UsageError, match="runs already"):
+        with pytest.raises(e.UsageError, match="already active"):
             await consumer.run(print)
         with pytest.raises(e.UsageError, match="handler"):
             await consumer.getone()

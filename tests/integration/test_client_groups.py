@@ -242,9 +242,9 @@ async def test_a_commit_past_the_end_is_refused(broker: FakeBroker, groups: Fake
         await consumer.commit({PLACES[0]: 15})
         assert groups.offsets()[0] == 15
         for wrong in ("x", None, 1.5, True, -1, 2**62):
-            with pytest.raises(e.UsageError, match="an offset is a number"):
+            with pytest.raises(e.UsageError, match=r"offset must be a.* integer"):
                 await consumer.commit({PLACES[0]: wrong})  # type: ignore[dict-item]
-        with pytest.raises(e.UsageError, match="retry is a Retry"):
+        with pytest.raises(e.UsageError, match=r"retry must be a flyq\.Retry"):
             await consumer.run(print, retry=3)  # type: ignore[arg-type]
 
 
@@ -664,7 +664,7 @@ async def test_without_membership_commits_compare_and_set(
             await two.commit()
             await one.getone()
             for _ in range(2):
-                with pytest.raises(e.OffsetConflict, match="somebody else"):
+                with pytest.raises(e.OffsetConflict, match="another consumer"):
                     await one.commit()
             assert await one.committed() == {PLACES[0]: OffsetAndMetadata(2, "", 1)}
             await one.commit()  # it has seen what it replaces

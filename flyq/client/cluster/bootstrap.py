@@ -1,4 +1,4 @@
-"""Addresses as people write them."""
+"""Parsing of bootstrap addresses."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ DEFAULT_PORT = 7171
 
 
 class Address(NamedTuple):
-    """Where to connect to."""
-
     host: str
     port: int
 
@@ -25,11 +23,11 @@ def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[Address, ...]:
     """`"h1:p1,h2:p2"` or a list of such; the port may be left out, an IPv6 address stands in brackets.
     Repeated addresses count once. Raises `UsageError`."""
     if not isinstance(bootstrap, str) and not all(isinstance(part, str) for part in bootstrap):
-        raise UsageError("bootstrap addresses are text such as 'localhost:7171'")
+        raise UsageError("bootstrap addresses must be strings such as 'localhost:7171'")
     texts = bootstrap.split(",") if isinstance(bootstrap, str) else [p for text in bootstrap for p in text.split(",")]
     found = dict.fromkeys(_parse(text.strip()) for text in texts if text.strip())
     if not found:
-        raise UsageError("no bootstrap address was given; write for example 'localhost:7171'")
+        raise UsageError("no bootstrap address was given; pass one such as 'localhost:7171'")
     return tuple(found)
 
 

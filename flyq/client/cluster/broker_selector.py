@@ -1,7 +1,7 @@
-"""In which order a client tries brokers when any of them will do.
+"""Orders brokers for requests that any broker can serve.
 
-Brokers that are to be avoided or that keep silent come last, open connections before those that must be made, whoever
-was asked longest ago first: a client never stays with a broker that is dead, paused or behind.
+Avoided and unresponsive brokers come last. Among the rest, connected brokers come first, then the least recently used,
+so that a client does not stay with a broker that is down, paused or lagging.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ class BrokerSelector:
         self._unanswered: dict[int, float] = {}
 
     def asked(self, broker: int, now: float) -> None:
-        """A question goes to the broker."""
         self._asked[broker] = now
         self._unanswered.setdefault(broker, now)
 
@@ -39,11 +38,9 @@ class BrokerSelector:
             del self._unanswered[broker]
 
     def is_silent(self, broker: int, now: float) -> bool:
-        """Was it asked a while ago and has not answered?"""
         return now - self._unanswered.get(broker, now) >= self.patience
 
     def order(self, brokers: Iterable[int], is_open: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
-        """Every broker once."""
         mixed = list(brokers)
         self._random.shuffle(mixed)
 

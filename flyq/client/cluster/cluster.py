@@ -1,7 +1,7 @@
-"""Connections to the cluster's brokers and the metadata that says who leads what.
+"""The client's broker connections and cluster metadata.
 
-One connection per broker, made when it is needed and made again after it broke, with backoff between attempts. What
-any broker can answer is asked of one after the other, without waiting for one that keeps silent.
+There is one connection per broker, opened on demand and reopened with backoff. Requests that any broker can serve are
+hedged, so that an unresponsive broker does not block them.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ T = TypeVar("T")
 
 
 class _Link:
-    """The road to one broker."""
+    """The connection state of one broker."""
 
     __slots__ = ("broker_id", "connection", "failures", "not_before", "opening")
 
@@ -143,7 +143,6 @@ class Cluster:
     # -- connections --------------------------------------------------------------------------------------
 
     def ready_connection(self, broker_id: int) -> Connection | None:
-        """The open connection to a broker, if there is one."""
         link = self._links.get(broker_id)
         if link is None or link.connection is None or not _is_usable(link.connection):
             return None
@@ -205,7 +204,7 @@ class Cluster:
             if answers:
                 raise answers[-1] from None
             tried = [error.message for error in failed.errors]
-            message = "no broker answered; tried " + "; ".join(dict.fromkeys(tried))
+            message = "no broker responded; tried " + "; ".join(dict.fromkeys(tried))
             if self._is_replaced(failed.errors):
                 replaced = BrokerUnreachable(
                     "the cluster was replaced: " + "; ".join(dict.fromkeys(tried)),
@@ -231,7 +230,7 @@ class Cluster:
         return foreign.issuperset(map(str, self._bootstrap)) or 2 * len(foreign & known) > len(known)
 
     def _ways(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
-        """To any broker, in the order in which they are tried."""
+        """Return one connection attempt per broker, in order of preference."""
         known = {broker: Address(at.host, at.port) for broker, at in self.cache.brokers.items()}
         ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
         for broker, connection in ready.items():
@@ -276,20 +275,20 @@ class Cluster:
         try:
             if self.cache.cluster_id and hello.cluster_id != self.cache.cluster_id:
                 raise BrokerUnreachable(
-                    f"{address}: belongs to cluster {hello.cluster_id}, this client to {self.cache.cluster_id}; "
-                    "make a new client to use another cluster",
+                    f"{address}: belongs to cluster {hello.cluster_id}, but this client uses cluster "
+                    f"{self.cache.cluster_id}; create a new client to use another cluster",
                     {"foreign_address": str(address)},
                 )
             if broker_id is not None and hello.broker_id != broker_id:
                 raise BrokerUnreachable(
-                    f"{address}: is advertised as broker {broker_id}, but broker {hello.broker_id} answers there; "
-                    "check the advertised addresses"
+                    f"{address}: is advertised as broker {broker_id}, but broker {hello.broker_id} responded; check "
+                    "the advertised addresses"
                 )
             spoken = {r.key for r in hello.apis if r.min_version <= 1 <= r.max_version}
             missing = [a.name for a in apis.APIS.values() if 0 < a.key < apis.NEEDED and a.key not in spoken]
             if missing:
                 raise UnsupportedVersion(
-                    f"{address}: the broker ({hello.broker_version}) does not speak version 1 of {', '.join(missing)}"
+                    f"{address}: the broker ({hello.broker_version}) does not support version 1 of {', '.join(missing)}"
                 )
         except FlyqError:
             connection.abort()
@@ -325,9 +324,7 @@ class Cluster:
             link.failures += 1
             link.not_before = self._loop.time() + self.backoff.delay(link.failures)
         if not self._closed:
-            self.events.emit(
-                "disconnected", f"the connection to broker {link.broker_id} is gone", broker=link.broker_id
-            )
+            self.events.emit("disconnected", f"disconnected from broker {link.broker_id}", broker=link.broker_id)
 
     # -- calls --------------------------------------------------------------------------------------------
 
@@ -343,7 +340,7 @@ class Cluster:
                 answer, payload = await connection.start_call(api, message)
         except TimeoutError:
             raise RequestTimedOut(
-                f"broker {connection.hello.broker_id} did not answer {api.name} within {seconds:g} s"
+                f"broker {connection.hello.broker_id} did not respond to {api.name} within {seconds:g} s"
             ) from None
         assert isinstance(answer, response)
         return answer, payload
@@ -391,7 +388,7 @@ class Cluster:
             await self.refresh((name,))
             found = self.cache.topics.get(name)
             if found is None:
-                raise self.cache.errors.get(name) or UnknownTopic(f"there is no topic {name!r}")
+                raise self.cache.errors.get(name) or UnknownTopic(f"topic {name!r} does not exist")
             return found
 
         found: TopicView = await self.retrying(ask, timeout=timeout)

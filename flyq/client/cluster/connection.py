@@ -1,4 +1,4 @@
-"""The one seam between the client's shells and a socket: what they need of a connection."""
+"""The interface that the client requires of a broker connection."""
 
 from __future__ import annotations
 
@@ -14,10 +14,15 @@ from flyq.protocol.apis import Api
 
 
 class Connection(Protocol):
-    """An open connection; `flyq.net.client.ClientConnection` is the real one. `hello` is what the broker said
-    first; `closed` is done when the connection is gone; `last_received` is when bytes last came (the loop's clock);
-    `on_refusal` is told of errors of requests that have no answer (acks=0); before `throttled_until` (the loop's clock)
-    the broker wants to be asked nothing: a quota is used up."""
+    """An open broker connection, implemented by `flyq.net.client.ClientConnection`.
+
+    Attributes:
+        hello: The broker's handshake message.
+        closed: Completes when the connection is closed.
+        last_received: The event loop time at which data last arrived.
+        on_refusal: Called with errors of requests that expect no response (`acks=0`).
+        throttled_until: The event loop time before which no request should be sent, because a quota was exceeded.
+    """
 
     hello: ApiVersionsResponse
     is_closed: bool
@@ -28,25 +33,25 @@ class Connection(Protocol):
 
     @property
     def is_closing(self) -> bool:
-        """Is it broken, or being closed? Nothing is sent any more."""
+        """Whether the connection is broken or closing."""
         ...
 
     def start_call(
         self, api: Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
     ) -> asyncio.Future[tuple[Message, memoryview]]:
-        """Send a request; the future holds the answer, or a `FlyqError`. Without `expect_reply` it is done at once."""
+        """Send a request and return a future for the response. Without `expect_reply`, it completes immediately."""
         ...
 
     async def drain(self) -> None:
-        """Wait until the socket takes more."""
+        """Wait until the socket accepts more data."""
         ...
 
     async def aclose(self) -> None:
-        """Close; calls under way end in `ConnectionLost`."""
+        """Close the connection. In-flight requests fail with `ConnectionLost`."""
         ...
 
     def abort(self) -> None:
-        """Close at once, without sending what waits."""
+        """Close immediately, discarding unsent data."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""Several ways to get one answer: the next is begun when one fails or keeps silent, the first that succeeds counts."""
+"""Hedged requests: start the next attempt when one fails or is slow, and use the first success."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class AllFailed(Exception):
-    """`errors` in the order in which the ways failed."""
+    """Every attempt failed. `errors` is in order of failure."""
 
     def __init__(self, errors: list[FlyqError]) -> None:
         super().__init__("; ".join(error.message for error in errors))
@@ -20,7 +20,7 @@ class AllFailed(Exception):
 
 
 class Answered(FlyqError):
-    """The way was open, and `error` came of the question."""
+    """The broker was reached, but the request failed with `error`."""
 
     def __init__(self, error: FlyqError) -> None:
         super().__init__(error.message, error.details)
@@ -28,14 +28,17 @@ class Answered(FlyqError):
 
 
 def answers_of(errors: Sequence[FlyqError]) -> list[FlyqError]:
-    """What the cluster itself has said, to the question or to who asks."""
+    """Return the errors from brokers that were reached: request errors, or else authentication failures."""
     answers = [error.error for error in errors if isinstance(error, Answered)]
     return answers or [error for error in errors if isinstance(error, AuthenticationFailed)]
 
 
 async def first_of(ways: Iterable[Callable[[], Awaitable[T]]], patience: float) -> T:
-    """A way that has not answered after `patience` seconds is not given up: it runs on beside the next one. Raises
-    `AllFailed`; anything but a `FlyqError` of a way is raised at once. Whatever still runs in the end is cancelled."""
+    """Return the first successful result and cancel the other attempts.
+
+    An attempt still pending after `hedge_delay` seconds continues concurrently with the next. Raises `AllFailed` if all
+    raise a `FlyqError`; any other exception propagates immediately.
+    """
     left = list(reversed(list(ways)))
     running: set[asyncio.Future[T]] = set()
     errors: list[FlyqError] = []

@@ -1,8 +1,7 @@
-"""Partitions whose leader failed its clients: metadata is asked for, of other brokers, until it names a newer one.
+"""Polls other brokers for metadata, with backoff, until a failed leader recovers or is replaced.
 
-Producers and consumers say which leader (of which epoch) did not answer, refused, or lost its lease (L9), and are told
-as soon as there is another, so that nobody sits out a backoff or a timeout after a failover. What begins to work again
-by itself is struck from the list; what stays broken is asked for ever more slowly.
+Producers and consumers report a leader that is unresponsive, rejects requests or has lost its lease (L9). They are
+notified as soon as a newer leader is known, so that they do not wait out a backoff or timeout after a failover.
 """
 
 from __future__ import annotations
@@ -96,8 +95,6 @@ class _Lost:
 
 
 class LeaderWatch:
-    """One client's."""
-
     def __init__(self, cluster: Refreshed, request_seconds: float) -> None:
         self._cluster = cluster
         self.suspect_seconds = min(SUSPECT_SECONDS, request_seconds / 2)

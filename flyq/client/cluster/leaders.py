@@ -1,6 +1,4 @@
-"""Requests about many partitions, each answered by that partition's leader: grouped, sent, and repeated for those
-whose leader has moved. A leader that keeps silent is waited for only until another one is known.
-"""
+"""Splits multi-partition requests by leader, and retries a partition as soon as its leader changes."""
 
 from __future__ import annotations
 
@@ -51,7 +49,7 @@ async def locate(
             continue
         if not 0 <= tp.partition < len(view.partitions):
             errors[tp] = UnknownPartition(
-                f"{tp.topic} has the partitions 0 to {len(view.partitions) - 1}, not {tp.partition}"
+                f"topic {tp.topic} has partitions 0 to {len(view.partitions) - 1}, not {tp.partition}"
             )
             continue
         leader, epoch = view.partitions[tp.partition]
@@ -115,7 +113,7 @@ async def _ask_or_move_on(
         await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         if asking.done():
             return asking.result()
-        late = RequestTimedOut(f"broker {broker} did not answer, and another one leads by now")
+        late = RequestTimedOut(f"broker {broker} did not respond and is no longer the leader")
         return {led.tp: late for led in partitions}
     finally:
         asking.cancel()
@@ -135,7 +133,7 @@ async def _ask_one(
                 for led, result in zip(some, await ask(connection, some), strict=True):
                     outcome[led.tp] = _judge(cluster, led, result)
     except TimeoutError:
-        late = RequestTimedOut(f"broker {broker} did not answer in time")
+        late = RequestTimedOut(f"broker {broker} did not respond in time")
         return {**{led.tp: late for led in partitions}, **outcome}
     except FlyqError as error:
         return {**{led.tp: error for led in partitions}, **outcome}
@@ -167,7 +165,6 @@ async def list_offsets(
 
 
 def first_error(outcome: Mapping[TopicPartition, object]) -> None:
-    """Raise the first error among the results, if there is one."""
     for tp, result in outcome.items():
         if isinstance(result, FlyqError):
             raise type(result)(f"{tp}: {result.message}", result.details)

@@ -1,7 +1,6 @@
-"""A client shows a broker who it is: on every connection, and again on those that last.
+"""Authenticates each connection with a password or token, and reauthenticates long-lived connections.
 
-By a password (SCRAM-SHA-256; over TLS it is bound to the connection, so nobody in between can pass it on), or by a
-token. The broker shows in turn that it knows the user.
+Passwords use SCRAM-SHA-256, which also authenticates the broker. Over TLS, channel binding prevents relay attacks.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ class Login:
 
     def __init__(self, user: str = "", password: str = "", token: str = "") -> None:
         if bool(user) != bool(password) or (user and token):
-            raise UsageError("give user and password, or a token, or none of them")
+            raise UsageError("pass either both user and password, or a token, or no credentials")
         self.user = user
         self.password = password
         self.token = token
 
     def __repr__(self) -> str:
-        return f"Login({self.user or ('a token' if self.token else 'nobody')})"
+        return f"Login({self.user or ('a token' if self.token else 'anonymous')})"
 
 
 async def open_connection(
@@ -57,7 +56,7 @@ async def open_connection(
 
 
 async def _show_password(connection: ClientConnection, login: Login, timeout: float) -> float:
-    """Seconds for which the login counts."""
+    """Authenticate with SCRAM and return the session lifetime in seconds."""
     certificate = connection.certificate
     binding = None if certificate is None else endpoint_binding(certificate)
     mechanism = SCRAM if binding is None else SCRAM_PLUS

@@ -1,7 +1,7 @@
-"""A broker that has refused a client's login is asked again less and less often.
+"""Backoff after failed authentication.
 
-Others may log in from the same place under the same name, by a password that is right by now. After some failures a
-broker makes everybody there wait, so a client that went on trying would keep them all out.
+Brokers throttle repeated failures by address and user, so a client that kept retrying an old password would lock out
+other clients that have the new one.
 """
 
 from __future__ import annotations
@@ -34,7 +34,6 @@ class LoginBackoff:
         self._refusals: dict[Address, _Refusal] = {}
 
     async def __call__(self, address: Address) -> Connection:
-        """Raises as the connector."""
         known = self._refusals.get(address)
         if known is not None:
             if self._clock() < known.until:

@@ -1,6 +1,4 @@
-"""What the client knows of the cluster: a pure cache. It never goes back: not to a lower metadata index, not to a
-lower leader epoch of a partition (C1), not to another cluster.
-"""
+"""The metadata cache. It rejects lower metadata indexes, lower leader epochs (C1) and other clusters. No I/O."""
 
 from __future__ import annotations
 
@@ -37,7 +35,7 @@ class TopicView(msgspec.Struct, frozen=True):
     def no_leader(self, partition: int) -> str:
         """A sentence about a partition that nobody leads."""
         why = self.leaderless.get(partition)
-        return f"{self.name}-{partition} has no leader now" + (f": {why}" if why else "")
+        return f"{self.name}-{partition} has no leader" + (f": {why}" if why else "")
 
 
 class MetadataCache:

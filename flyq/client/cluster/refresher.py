@@ -1,6 +1,4 @@
-"""Metadata refreshes: single flight, so that callers who come while one runs share the next, and each gets an answer
-that is newer than its question.
-"""
+"""Coalesces metadata refreshes. Callers that arrive during one share the next, so no result predates its call."""
 
 from __future__ import annotations
 
@@ -87,6 +85,6 @@ class Refresher:
         cache = self._cluster.cache
         if not cache.apply(response, asyncio.get_running_loop().time()):
             raise NotReady(
-                f"broker {broker} has metadata of index {response.index} (cluster {response.cluster_id}), "
-                f"older than {cache.index} (cluster {cache.cluster_id}), which this client has seen"
+                f"broker {broker} returned stale metadata: index {response.index} (cluster {response.cluster_id}) is "
+                f"older than the cached index {cache.index} (cluster {cache.cluster_id})"
             )

@@ -1,7 +1,4 @@
-"""The newest records first: each fetch asks for the batches right before those that were handed out.
-
-Memory: an answer a partition. Nothing depends on how the log is divided into batches, or on holes in it.
-"""
+"""Reads records newest first, holding one fetch response per partition, regardless of batch sizes and offset gaps."""
 
 from __future__ import annotations
 
@@ -56,7 +53,7 @@ class _Walk:
         found = [(payload[at : at + header.size], header) for at, header in iter_headers(payload)]
         follow = all(one.next_offset == after.base_offset for (_, one), (_, after) in pairwise(found))
         if not follow or not found[-1][1].base_offset < self._end <= found[-1][1].next_offset:
-            raise CorruptBatch(f"{self.tp}: the batches before offset {self._end} do not follow each other")
+            raise CorruptBatch(f"{self.tp}: the batches before offset {self._end} are not contiguous")
         return found
 
     async def _fetch(self) -> memoryview:
@@ -67,7 +64,7 @@ class _Walk:
             request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
             response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
             if not payload and not response.partitions[0].error:
-                raise NotAvailable(f"{self.tp}: a new leader does not show offset {self._end - 1} yet")  # C2
+                raise NotAvailable(f"{self.tp}: offset {self._end - 1} is not yet readable on the new leader")  # C2
             payloads[:] = [payload]
             return response.partitions
 

@@ -63,7 +63,7 @@ class Consumer:
         self._topics = tuple(topics)
         self._partitions = tuple(partitions)
         if self._topics and self._partitions:
-            raise UsageError("a consumer reads topics or partitions, not both")
+            raise UsageError("pass either topics or partitions, not both")
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
         self._found = Gathered()
@@ -95,7 +95,7 @@ class Consumer:
         """
         self._cluster.check_loop()
         if self._fetcher is not None or self._closed:
-            raise UsageError("a consumer is started once")
+            raise UsageError("the consumer was already started or closed")
         self._fetcher = Fetcher(self._cluster, self.settings)
         try:
             if self._topics:
@@ -155,7 +155,7 @@ class Consumer:
         for topic, partition in partitions:
             view = await self._cluster.topic(topic)
             if not 0 <= partition < len(view.partitions):
-                raise UnknownPartition(f"{topic} has the partitions 0 to {len(view.partitions) - 1}, not {partition}")
+                raise UnknownPartition(f"topic {topic} has partitions 0 to {len(view.partitions) - 1}, not {partition}")
             wanted[TopicPartition(topic, partition)] = view.topic_id
         return wanted
 
@@ -175,7 +175,9 @@ class Consumer:
             UsageError: The partition is not assigned, or the offset is not a non-negative integer.
         """
         if type(offset) is not int or offset < 0:
-            raise UsageError(f"an offset is a number from 0 on, not {offset!r}; see seek_to_beginning and seek_to_end")
+            raise UsageError(
+                f"offset must be a non-negative integer, not {offset!r}; see seek_to_beginning and seek_to_end"
+            )
         state = self._state(partition)
         self._open_fetcher().state.move(state, offset)
         self._found.drop(state.tp)
@@ -217,7 +219,9 @@ class Consumer:
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
         if type(timestamp_ms) is not int or timestamp_ms < 0:
-            raise UsageError(f"a time is milliseconds since 1970, not {timestamp_ms!r}")
+            raise UsageError(
+                f"timestamp_ms must be a non-negative integer (milliseconds since 1970), not {timestamp_ms!r}"
+            )
         await self._look_up(Reset(timestamp_ms), partitions)
 
     async def position(self, partition: TopicPartition) -> int:
@@ -328,7 +332,7 @@ class Consumer:
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
         """
         if any(type(at) is not int or at < 0 for at in times.values()):
-            raise UsageError("a time is milliseconds since 1970")
+            raise UsageError("timestamps must be non-negative integers (milliseconds since 1970)")
         found = await list_offsets(self._cluster, times)
         first_error(found)
         return {
@@ -414,7 +418,7 @@ class Consumer:
         """
         limit = self.settings.max_poll_records if max_records is None else max_records
         if limit < 1 or timeout_ms < 0:
-            raise UsageError("max_records is at least 1, timeout_ms at least 0")
+            raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         self._begin_call()
         found = Gathered()
         await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
@@ -437,7 +441,7 @@ class Consumer:
         """
         limit = self.settings.max_poll_records if max_records is None else max_records
         if limit < 1 or (timeout_ms is not None and timeout_ms < 0):
-            raise UsageError("max_records is at least 1, timeout_ms at least 0")
+            raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         while not self._closed:
             self._begin_call()
             found = Gathered()
@@ -465,7 +469,7 @@ class Consumer:
             FlyqError: A partition cannot be read.
         """
         if type(count) is not int or count < 0:
-            raise UsageError(f"a count is a number from 0 on, not {count!r}")
+            raise UsageError(f"count must be a non-negative integer, not {count!r}")
         tps = partitions or tuple(self._open_fetcher().state.partitions)
         async for record in read_backwards(self._cluster, self.settings, tps, count):
             yield record
@@ -547,7 +551,7 @@ class Consumer:
             chunk.state.position = chunk.next_offset
         self._chunk = None
         if self._asking:
-            raise UsageError("another task is waiting for records of this consumer; one at a time may")
+            raise UsageError("another task is already reading from this consumer; only one may read at a time")
         self._asking = True
         try:
             return await self._decode_next(deadline)
@@ -598,7 +602,9 @@ class Consumer:
                 records = to_records(*arguments)
         except (CorruptBatch, UnsupportedCodec) as error:
             if state.generation == generation:
-                named = type(error)(f"{state.tp}: {error.message}; skip_corrupt() goes on behind", error.details)
+                named = type(error)(
+                    f"{state.tp}: {error.message}; call skip_corrupt() to skip the batch", error.details
+                )
                 fetcher.state.damaged(state, named, header)
                 self._cluster.events.emit(
                     "corrupt_batch", named.message, topic=state.tp.topic, partition=state.tp.partition
@@ -663,7 +669,7 @@ class Consumer:
             if not await fetcher.wait(deadline):
                 why = waiting[0].trouble
                 raise RequestTimedOut(
-                    f"the position in {waiting[0].tp} could not be found in time"
+                    f"timed out looking up the position of {waiting[0].tp}"
                     + (f": {why.message}" if why is not None else "")
                 )
             self._open_fetcher()

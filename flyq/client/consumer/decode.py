@@ -1,4 +1,4 @@
-"""Record batches to `ConsumerRecord`s, a column at a time."""
+"""Validates record batches and decodes them into `ConsumerRecord` objects, column by column."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
         raise CorruptBatch(message, where) from None
     if size > max_decompressed:
         raise CorruptBatch(
-            f"offsets {header.base_offset} to {header.last_offset} would inflate to {size} bytes, more than "
-            f"max_decompressed_bytes={max_decompressed}; skip them, or raise the limit",
+            f"offsets {header.base_offset} to {header.last_offset} would decompress to {size} bytes, more than "
+            f"max_decompressed_bytes={max_decompressed}; skip them or raise the limit",
             where,
         )
 

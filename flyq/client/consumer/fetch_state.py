@@ -1,14 +1,13 @@
-"""Where a consumer stands in each of its partitions, what it has prefetched, and what it should fetch next: a pure
-machine, time is an argument.
+"""A consumer's positions, prefetched batches and fetch planning. No I/O; time is an argument.
 
-A partition has two offsets: `position`, the next to hand out, and `fetch_from`, the next to ask for; between them
-lie whole batches that were received. A seek changes both and raises `generation`, so that answers to older requests
-are dropped. Nothing is asked for while `prefetch_bytes` wait to be handed out, so memory stays within that plus what
-the requests under way may bring (`fetch_max_bytes` and half of that for each broker; a single batch may be larger than
-any limit, and is taken). What a paused partition holds counts too, but gives way when the others need the room, and
-is read again later; otherwise it could starve them.
+`position` is the next offset to return and `fetch_from` the next to request; prefetched batches lie between them. A
+seek changes both and increments `generation`, so that responses to earlier requests are discarded.
 
-Batches cover the log densely (DESIGN 4), so a gap between batches is damage and never skipped in silence.
+Fetching stops once `prefetch_bytes` are buffered. In-flight requests can add `fetch_max_bytes`, plus half of that per
+broker, and a single batch may exceed any limit. Data of paused partitions counts too, but is discarded and refetched
+later when other partitions need the space.
+
+Batches cover the log contiguously, so a gap between them is reported as corruption.
 """
 
 from __future__ import annotations
@@ -114,20 +113,17 @@ class PartitionState:
         self.reset = reset
 
     def where(self) -> dict[str, Any]:
-        """The fields of an event about it."""
         return {"topic": self.tp.topic, "partition": self.tp.partition}
 
 
 class Ticket(NamedTuple):
-    """A partition in a fetch under way, and its generation then."""
+    """A partition of an in-flight fetch, with its generation when the fetch was sent."""
 
     state: PartitionState
     generation: int
 
 
 class FetchPlan(NamedTuple):
-    """One request to send."""
-
     request: FetchRequest
     tickets: list[Ticket]
 
@@ -158,7 +154,6 @@ class FetchState:
         self._turns = deque(self.partitions.values())
 
     def move(self, state: PartitionState, offset: int) -> None:
-        """Seek."""
         self._clear(state)
         state.move(offset)
 
@@ -168,7 +163,6 @@ class FetchState:
         state.read_again()
 
     def look_up(self, state: PartitionState, reset: Reset) -> None:
-        """Seek to an offset that is to be looked up."""
         self._clear(state)
         state.look_up(reset)
 
@@ -217,7 +211,6 @@ class FetchState:
             self.read_again(state)
 
     def leaderless(self, now: float, leader: Leaders) -> list[PartitionState]:
-        """Those that should be fetched but have no leader."""
         return [
             state
             for state in self.partitions.values()
@@ -249,7 +242,6 @@ class FetchState:
         return FetchPlan(request, [Ticket(state, state.generation) for state, _ in states])
 
     def started(self, broker: int, plan: FetchPlan) -> None:
-        """The request is on its way."""
         self._fetches[broker] = self._fetches.get(broker, 0) + 1
         for ticket in plan.tickets:
             ticket.state.in_flight += 1
@@ -288,7 +280,7 @@ class FetchState:
         if left < HEADER_SIZE:
             state.skip_to = expected + 1
             raise CorruptBatch(
-                f"{state.tp}: {left} bytes follow the batches before offset {expected}; they are no batch",
+                f"{state.tp}: {left} trailing bytes at offset {expected} are not a valid batch",
                 {"offset": expected, "last_offset": expected},
             )
         header = parse_header(data, at)
@@ -300,15 +292,15 @@ class FetchState:
             raise CorruptBatch(f"{state.tp} at offset {expected}: {error.message}", where) from None
         if header.size > left:
             raise CorruptBatch(
-                f"{state.tp} at offset {expected}: a batch of {header.size} bytes is cut off after {left}", where
+                f"{state.tp} at offset {expected}: a batch of {header.size} bytes is truncated to {left}", where
             )
         if not header.base_offset <= expected <= header.last_offset:
             if header.base_offset > expected:
                 state.skip_to = header.base_offset
                 where["last_offset"] = header.base_offset - 1
             raise CorruptBatch(
-                f"{state.tp}: offset {expected} was asked for, but the batch that came holds "
-                f"{header.base_offset} to {header.last_offset}",
+                f"{state.tp}: requested offset {expected}, but received a batch with offsets {header.base_offset} to "
+                f"{header.last_offset}",
                 where,
             )
         size = header.size
@@ -338,7 +330,6 @@ class FetchState:
         return True
 
     def postpone(self, state: PartitionState, error: FlyqError, now: float) -> None:
-        """Try again after a backoff."""
         state.attempts += 1
         state.trouble = error
         state.retry_at = now + self._backoff.delay(state.attempts)
@@ -359,7 +350,6 @@ class FetchState:
         return None
 
     def take(self, state: PartitionState) -> Received:
-        """The first batch of a partition that has one."""
         received = state.ready.popleft()
         state.buffered -= received.header.size
         self.buffered -= received.header.size

@@ -1,9 +1,7 @@
-"""Keeps a consumer's `FetchState` supplied: fetches from the leaders, looks positions up, follows the metadata.
+"""Sends the fetch requests that `FetchState` plans and applies their responses.
 
-Fetches are started by `pump`, a plain function, and come back through callbacks, so the next one is on its way while
-the user works on what the last one brought. A leader that refuses, is gone, keeps silent or has no lease is told to the
-cluster's `watch`; when that finds a newer one, its partitions are fetched there at once, and a fetch that the old one
-has not answered in its time is given up.
+`pump` starts fetches and callbacks complete them, so the next is in flight while the application processes records.
+Failed leaders are reported to `LeaderWatch`. Once a new leader is known, overdue fetches to the old one are abandoned.
 """
 
 from __future__ import annotations
@@ -42,8 +40,6 @@ _LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is trie
 
 @dataclass(slots=True, eq=False)
 class _Fetch:
-    """A fetch under way."""
-
     broker: int
     connection: Connection
     plan: FetchPlan
@@ -60,8 +56,6 @@ class _Fetch:
 
 
 class Fetcher:
-    """The shell around a `FetchState`."""
-
     def __init__(self, cluster: Cluster, settings: ConsumerSettings) -> None:
         self.state = FetchState(settings, cluster.backoff)
         self._cluster = cluster
@@ -108,7 +102,6 @@ class Fetcher:
             )
 
     def stop(self) -> None:
-        """Ask for nothing more."""
         self._closed = True
         self._cluster.on_replaced.discard(self._cluster_replaced)
         self.upkeep.stop()
@@ -148,7 +141,6 @@ class Fetcher:
     # -- fetching -----------------------------------------------------------------------------------------
 
     def pump(self) -> None:
-        """Start what should be fetched now."""
         if self._closed:
             return
         now = self._loop.time()
@@ -172,7 +164,7 @@ class Fetcher:
     def _put_off_leaderless(self, state: PartitionState, now: float) -> None:
         topic = self._cluster.cache.topics.get(state.tp.topic)
         view = self._leader(state.tp)
-        why = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader now"
+        why = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader"
         self._put_off(state, NotLeader(why), now, None, view.leader_epoch if view is not None else -1)
 
     # -- leaders that fail --------------------------------------------------------------------------------
@@ -287,13 +279,13 @@ class Fetcher:
         if self._closed:
             answer.cancelled() or answer.exception()
             return
-        error = ConnectionLost("the call was given up") if answer.cancelled() else answer.exception()
+        error = ConnectionLost("the request was cancelled") if answer.cancelled() else answer.exception()
         if error is None:
             response, payload = answer.result()
             if isinstance(response, FetchResponse) and self._fits(fetch.plan, response, payload):
                 self._take(fetch, response, payload)
             else:
-                error = ConnectionLost("the broker's answer does not fit the fetch")
+                error = ConnectionLost("the fetch response does not match the request")
         if error is not None:
             self._fail(fetch, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
         self.pump()
@@ -316,7 +308,9 @@ class Fetcher:
             trouble = ticket.state.trouble
             if self.state.received(ticket, result, data, len(payload)) and trouble is not None:
                 self._replacement_reported = False
-                self._cluster.events.emit("fetch_recovered", f"{ticket.state.tp} is read again", **ticket.state.where())
+                self._cluster.events.emit(
+                    "fetch_recovered", f"resumed fetching {ticket.state.tp}", **ticket.state.where()
+                )
             if not result.lease:  # L9: it cannot show that it still leads
                 self._seek(ticket.state, fetch.broker, asked.leader_epoch, LeaseExpired())
             elif self._seeking or self._watch.lost_leaders or self._behind.times:
@@ -359,7 +353,7 @@ class Fetcher:
             quiet = now - self._told_at < _TELL_SECONDS  # a broker that is gone is one line, not one a partition
             self._told_at = self._told_at if quiet else now
             self._cluster.events.emit(
-                "fetch_failed", f"{state.tp} cannot be read now and is tried again: {error.message}", quiet=quiet,
+                "fetch_failed", f"fetching {state.tp} failed and will be retried: {error.message}", quiet=quiet,
                 error=type(error).__name__, **state.where(),
             )  # fmt: skip
         self.state.postpone(state, error, now)

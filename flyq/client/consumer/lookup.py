@@ -1,8 +1,6 @@
-"""Records found by a secondary index, from all partitions of a topic: within a partition by offset, between them by
-timestamp.
+"""Secondary index lookups, ordered by offset within a partition and by timestamp across partitions.
 
-Each partition's leader is asked page by page, up to what the partition held when the look-up began. Memory: one page a
-partition.
+Each partition is read one page at a time, up to its high watermark at the start of the lookup.
 """
 
 from __future__ import annotations
@@ -39,8 +37,6 @@ _BATCH_BYTES = 1 << 20
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """What is looked for."""
-
     field: str
     value: bytes
     prefix: bool
@@ -59,24 +55,21 @@ def wanted(
     limit: int | None,
     start: Mapping[int, int] | None,
 ) -> Wanted:
-    """Checked. Raises `UsageError`."""
     if not isinstance(value, bytes | str) or not isinstance(field, str):
-        raise UsageError("lookup takes the text of a field, and a value of bytes or text")
+        raise UsageError("the lookup field must be str, and the value bytes or str")
     data = value.encode() if isinstance(value, str) else value
     if len(data) > MAX_LOOKUP_VALUE:
-        raise UsageError(f"a value of {len(data)} bytes cannot be looked up; {MAX_LOOKUP_VALUE} are allowed")
+        raise UsageError(f"the lookup value is {len(data)} bytes; the limit is {MAX_LOOKUP_VALUE}")
     if limit is not None and (type(limit) is not int or limit < 0):
-        raise UsageError(f"limit is a number from 0 on, or None, not {limit!r}")
+        raise UsageError(f"limit must be a non-negative integer or None, not {limit!r}")
     places = dict(start or {})
     for partition, offset in places.items():
         if type(offset) is not int or not 0 <= offset < 2**63:
-            raise UsageError(f"start has an offset for each partition, not {offset!r} for {partition!r}")
+            raise UsageError(f"start must map partition numbers to offsets; got {offset!r} for {partition!r}")
     return Wanted(field, data, prefix, newest_first, limit, places)
 
 
 class _Stream:
-    """One partition's records on their way."""
-
     def __init__(self, cluster: Cluster, tp: TopicPartition, what: Wanted) -> None:
         self.records: deque[ConsumerRecord] = deque()
         self._cluster = cluster
@@ -109,7 +102,7 @@ class _Stream:
         try:
             return [held[offset] for offset in result.offsets if offset < self._end]
         except KeyError as error:
-            raise CorruptBatch(f"{self._tp}: the answer to a look-up lacks the record at offset {error}") from None
+            raise CorruptBatch(f"{self._tp}: the lookup response is missing the record at offset {error}") from None
 
     async def _page(self) -> tuple[LookupResult, memoryview]:
         what, payloads = self._what, [memoryview(b"")]
@@ -138,7 +131,7 @@ async def look_up(
     numbers = range(count) if partitions is None else sorted(set(partitions))
     for number in (*numbers, *what.start):
         if not 0 <= number < count:
-            raise UnknownPartition(f"{topic} has the partitions 0 to {count - 1}, not {number}")
+            raise UnknownPartition(f"topic {topic} has partitions 0 to {count - 1}, not {number}")
     streams = [_Stream(cluster, TopicPartition(topic, number), what) for number in numbers]
     left = what.limit
     empty: Sequence[_Stream] = streams

@@ -1,6 +1,4 @@
-"""How far a partition goes beyond an offset, and since when the record there has been waiting. Partitions that cannot
-be asked now have their error; the others do not wait for them longer than one answer takes.
-"""
+"""The lag of given offsets. An unavailable partition gets an error and delays others by one request at most."""
 
 from __future__ import annotations
 

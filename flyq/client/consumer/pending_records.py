@@ -1,4 +1,4 @@
-"""What is on its way to the user: the batch whose records are handed out, and what a call has gathered so far."""
+"""Decoded records not yet returned to the application: the current batch, and those collected by the current poll."""
 
 from __future__ import annotations
 
@@ -62,7 +62,6 @@ class Gathered:
         self._starts: dict[TopicPartition, _Start] = {}
 
     def add(self, chunk: Chunk, limit: int) -> None:
-        """Take up to `limit` records of a chunk."""
         state = chunk.state
         tp = state.tp
         start = self._starts.get(tp)

@@ -1,7 +1,4 @@
-"""What a consumer's reading needs in several steps: newer metadata, positions that are looked up because the user or
-`auto_offset_reset` wants it, topics that grow, are made again or vanish. One background task, which sleeps when there
-is nothing to do.
-"""
+"""A background task that resolves seeks and offset resets, and handles expanded, recreated and deleted topics."""
 
 from __future__ import annotations
 
@@ -47,7 +44,6 @@ class PositionResolver:
         self._task = cluster.spawn(self._maintain(), "flyq-consumer")
 
     def stop(self) -> None:
-        """Do nothing more."""
         self._task.cancel()
 
     def soon(self) -> None:
@@ -55,7 +51,6 @@ class PositionResolver:
         self._work.set()
 
     def refresh(self, topic: str) -> None:
-        """Ask for a topic's metadata."""
         self._stale.add(topic)
         self._work.set()
 
@@ -63,7 +58,7 @@ class PositionResolver:
         """Go on elsewhere, as `auto_offset_reset` says."""
         to = "the earliest" if reset.at == AT_EARLIEST else "the latest"
         self._cluster.events.emit(
-            "offset_reset", f"{why}; going on at {to} offset", old=state.fetch_from, **state.where()
+            "offset_reset", f"{why}; resetting to {to} offset", old=state.fetch_from, **state.where()
         )
         self.state.look_up(state, reset)
         state.anew = True
@@ -71,9 +66,9 @@ class PositionResolver:
 
     def out_of_range(self, state: PartitionState, error: OffsetOutOfRange) -> None:
         """What was received comes first: the records before the gap are good."""
-        why = f"offset {state.fetch_from} is not in the log: {error.message}"
+        why = f"offset {state.fetch_from} is out of range: {error.message}"
         if self._policy is None:
-            why += "; seek to one that is, or set auto_offset_reset"
+            why += "; seek to a valid offset, or set auto_offset_reset"
         state.error = OffsetOutOfRange(f"{state.tp}: {why}", error.details)
         if state.position == state.fetch_from:
             self.overcome(state)
@@ -92,7 +87,7 @@ class PositionResolver:
         found = False
         for state in self.state.partitions.values() if self._policy is None else ():
             if state.fetch_from < 0 and state.reset is None and state.error is None and not state.paused:
-                state.error = UsageError(f"{state.tp} has no position: seek to one, or set auto_offset_reset")
+                state.error = UsageError(f"{state.tp} has no position: call seek() or set auto_offset_reset")
                 found = True
         return found
 
@@ -144,10 +139,10 @@ class PositionResolver:
                 elif self._policy is None:
                     self.state.move(state, -1)
                     state.error = UnknownTopicId(
-                        f"{state.tp.topic} was deleted and made again; its offsets start anew: seek to one"
+                        f"{state.tp.topic} was deleted and recreated; seek to an offset in the new topic"
                     )
                 else:
-                    self.reset(state, Reset(AT_EARLIEST), f"{state.tp}: the topic was deleted and made again")
+                    self.reset(state, Reset(AT_EARLIEST), f"{state.tp}: the topic was deleted and recreated")
 
     def _grow(self) -> None:
         """Partitions that a topic got later are read from their start: nothing in them was missed yet."""
@@ -190,7 +185,7 @@ class PositionResolver:
                 left = True
                 if state.trouble is None:
                     self._cluster.events.emit(
-                        "fetch_failed", f"{tp}: the position cannot be looked up now: {answer.message}",
+                        "fetch_failed", f"{tp}: offset lookup failed: {answer.message}",
                         error=type(answer).__name__, **state.where(),
                     )  # fmt: skip
                 state.trouble = answer

@@ -1,6 +1,7 @@
-"""What a consumer of a group holds, and how far its work is: what is in the user's hands, done, and committed. Pure.
+"""Tracks the returned, processed and committed offsets of a group consumer's partitions. No I/O.
 
-A record is done when the next call on the consumer is made, not when it is handed out; a commit names what is done.
+A record counts as processed at the next poll, or when its handler finishes. Handlers can finish out of order, so
+`CommitTracker` keeps commits from passing an unfinished record.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class CommitTracker:
     def added(self, offset: int) -> None:
         """The next record, in the order of the log. Raises `ValueError` for any other order."""
         if offset <= self.last:
-            raise ValueError(f"offset {offset} comes after {self.last}")
+            raise ValueError(f"offset {offset} is not greater than the previous offset {self.last}")
         self.last = offset
         self._order.append(offset)
 
@@ -175,7 +176,6 @@ class AssignmentState:
         """Partitions that were lost with records in the user's hands, or done and not committed."""
 
     def add(self, holding: AssignedPartition) -> None:
-        """It was given."""
         self.by_key[holding.key] = holding
 
     def place(self, holding: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
@@ -198,7 +198,6 @@ class AssignmentState:
         return [h for h in found if h is not None and h.serial == serials[h.key]]
 
     def remove(self, holdings: Iterable[AssignedPartition], *, lost: bool) -> None:
-        """They were released, or are lost."""
         for holding in holdings:
             if self.by_key.get(holding.key) is holding:
                 del self.by_key[holding.key]

@@ -1,4 +1,4 @@
-"""Commits of one consumer: one request at a time, and what is asked for meanwhile goes into the next one together."""
+"""Sends a consumer's offset commits one request at a time, coalescing those that arrive meanwhile."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class Committer:
     async def _send(self, batch: Wanted) -> Outcome:
         stamp = self._stamp({holding.key: holding.serial for holding in batch})
         mine = {h: offset for h, offset in batch.items() if h.key in stamp.held and not h.gone}
-        outcome: Outcome = {h: _too_late(h, "it is not this consumer's any more") for h in batch if h not in mine}
+        outcome: Outcome = {h: _too_late(h, "no longer assigned to this consumer") for h in batch if h not in mine}
         if not mine:
             return outcome
         deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
@@ -131,7 +131,8 @@ def _judged(
         return _too_late(holding, result.message)
     if isinstance(result, OffsetConflict):
         return OffsetConflict(
-            f"{holding.tp}: somebody else has committed for this group meanwhile; read `committed` and decide",
+            f"{holding.tp}: another consumer committed an offset for this group; call committed() before committing "
+            "again",
             result.details,
         )
     if isinstance(result, FlyqError):
@@ -143,6 +144,6 @@ def _judged(
 
 def _too_late(holding: AssignedPartition, why: str) -> CommitFailed:
     return CommitFailed(
-        f"{holding.tp} cannot be committed: {why} Its records after the committed offset go to another member. Was a "
-        "record held for longer than max_poll_interval_ms, or the process stopped for longer than a session?"
+        f"{holding.tp} cannot be committed: {why.rstrip('.')}. Uncommitted records will be redelivered. Check whether "
+        "processing exceeded max_poll_interval_ms or the process was paused for longer than the session timeout."
     )

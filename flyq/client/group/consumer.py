@@ -94,7 +94,7 @@ class GroupConsumer(Consumer):
         """
         self._cluster.check_loop()
         if self._fetcher is not None or self._closed:
-            raise UsageError("a consumer is started once")
+            raise UsageError("the consumer was already started or closed")
         self._fetcher = Fetcher(self._cluster, self.settings)
         self._in_group = GroupSession(
             self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
@@ -161,7 +161,9 @@ class GroupConsumer(Consumer):
             FlyqError: See `Consumer.assign`.
         """
         if self._life.membership is not None:
-            raise UsageError("a member's partitions are given by its group; a consumer without topics can assign")
+            raise UsageError(
+                "a group member cannot call assign(); create the consumer without topics to assign manually"
+            )
         await super().assign(partitions)
 
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
@@ -310,7 +312,7 @@ class GroupConsumer(Consumer):
         """
         self._open_fetcher()
         if self._runner is not None:
-            raise UsageError("this consumer runs already")
+            raise UsageError("run() is already active on this consumer")
         settings = RunSettings(
             concurrency,
             ordering,
@@ -379,7 +381,7 @@ class GroupConsumer(Consumer):
 
     def _begin_call(self) -> None:
         if self._runner is not None:
-            raise UsageError("the records of this consumer go to the handler of its run()")
+            raise UsageError("cannot read records while run() is active")
         self._life.finish()
         if self._life.conflict is not None:
             self._life.check()

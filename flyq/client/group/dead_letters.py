@@ -1,4 +1,4 @@
-"""Records that a handler could not handle go to another topic, with what is known of them in headers."""
+"""Sends records whose handler failed to a dead-letter topic, with their origin and error in headers."""
 
 from __future__ import annotations
 
@@ -56,8 +56,8 @@ class DeadLetters:
         omitted = ", ".join(name for name, _ in added[count:])
         self._cluster.events.emit(
             "dead_letter",
-            f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and went to "
-            f"{sent.topic}-{sent.partition} offset {sent.offset}: {error!r}"
+            (f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and was sent to "
+f"{sent.topic}-{sent.partition} offset {sent.offset}: {error!r}")
             + (f"; headers that did not fit: {omitted}" if omitted else ""),
             topic=record.topic, partition=record.partition, offset=record.offset, attempts=attempts,
         )  # fmt: skip
@@ -75,6 +75,5 @@ class DeadLetters:
         return await send(headers=record.headers), 0
 
     async def aclose(self) -> None:
-        """Close the producer."""
         if self._producer is not None:
             await self._producer.aclose()

@@ -1,7 +1,6 @@
-"""The thread that keeps a client's members in their groups, with a loop and connections of its own: whatever the user's
-code does to its loop, heartbeats go out and answers are heard.
+"""The heartbeat thread, which finds group coordinators and sends the requests that `GroupMember` produces.
 
-It finds each group's coordinator, follows it when it moves, and does what `GroupMember` says; it never runs user code.
+It has its own event loop and connections and never runs application code, so a blocked application cannot stall it.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ CLOSE_SECONDS = 2.0
 
 
 class _Quiet(Notifier):
-    """The user's loop tells what matters to users."""
+    """Only counts events: the application's own connections already report them."""
 
     def emit(self, kind: str, message: str, *, quiet: bool = False, **facts: Any) -> None:
         self.counts[kind] += 1
@@ -121,8 +120,6 @@ class Heartbeats:
 
 
 class _Driver:
-    """One member."""
-
     def __init__(self, cluster: Cluster, membership: Membership, clock: Callable[[], float]) -> None:
         self.membership = membership
         self._cluster = cluster
@@ -139,11 +136,9 @@ class _Driver:
         self._spawn(self._drive()).add_done_callback(lambda _: ended())
 
     def wake(self) -> None:
-        """Something has changed."""
         self._woken.set()
 
     def end(self) -> None:
-        """No more."""
         for task in self._tasks:
             task.cancel()
 
@@ -157,7 +152,7 @@ class _Driver:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             self._loop.call_exception_handler(
-                {"message": "the heartbeats of a group member failed", "exception": task.exception(), "task": task}
+                {"message": "the group heartbeat task failed", "exception": task.exception(), "task": task}
             )
 
     async def _drive(self) -> None:
@@ -187,7 +182,7 @@ class _Driver:
         try:
             done, _ = await asyncio.wait([asked], timeout=SILENCE_SECONDS)
             if not done:
-                late = RequestTimedOut(f"the group's coordinator has not answered for {SILENCE_SECONDS:g} s")
+                late = RequestTimedOut(f"the group coordinator has not responded for {SILENCE_SECONDS:g} s")
                 self._carry_out(self.membership.failed(request, late))
                 self.wake()
             await self._settle(request, asked)
@@ -219,7 +214,7 @@ class _Driver:
             await asyncio.shield(self._finding)
         broker = self._coordinator
         if broker is None:
-            raise NotAvailable("the group's coordinator is not known")
+            raise NotAvailable("the group coordinator is unknown")
         connection = await self._cluster.connection(broker)
         answer, _ = await self._cluster.request(
             connection, apis.GROUP_HEARTBEAT, request, GroupHeartbeatResponse, timeout=ANSWER_SECONDS
@@ -248,7 +243,7 @@ class _Driver:
                 if found.coordinator not in self._cluster.cache.brokers:
                     await self._cluster.refresh(())
                 if found.coordinator not in self._cluster.cache.brokers:
-                    raise BrokerUnreachable(f"the metadata does not tell the address of broker {found.coordinator}")
+                    raise BrokerUnreachable(f"the metadata has no address for broker {found.coordinator}")
             except FlyqError as error:
                 self.membership.troubled(error)
                 continue

@@ -1,8 +1,7 @@
-"""A member of a consumer group (O2-O4), the client's half: time, answers and what the application has done in; requests
-and events out. No sockets, no clock; randomness is given.
+"""The client's state machine for group membership (O2-O4). No I/O; time and randomness are arguments.
 
-Its session counts from when it SENT the newest heartbeat that was answered well, so it is over here before the
-coordinator gives anything to others. Within a member epoch what it owns only shrinks; more comes with a higher epoch.
+The session is measured from when the last successful heartbeat was sent, so it expires here before the coordinator
+reassigns any partition. Within a member epoch the assignment only shrinks; additions need a higher epoch.
 """
 
 from __future__ import annotations
@@ -45,8 +44,6 @@ PartitionKey: TypeAlias = tuple[int, int]
 
 
 class State(Enum):
-    """Of a member."""
-
     JOINING = "joining"
     MEMBER = "member"
     LEAVING = "leaving"
@@ -97,7 +94,7 @@ _FOR_GOOD = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorize
 
 
 class GroupMember:
-    """See the module. `take` gives what is to be done since the last call. Times are seconds of the boot clock;
+    """`take` gives what is to be done since the last call. Times are seconds of the boot clock;
     `new_id` makes a random member id, a new one for every join."""
 
     def __init__(
@@ -137,7 +134,6 @@ class GroupMember:
         self._out: list[Output] = []
 
     def take(self) -> list[Output]:
-        """What is to be done."""
         out, self._out = self._out, []
         return out
 
@@ -177,7 +173,6 @@ class GroupMember:
             self._beat_soon(now)
 
     def subscribe(self, topics: Collection[str], now: float) -> None:
-        """Other topics."""
         self.topics = sorted(set(topics))
         self.progress = None
         self._beat_soon(now)
@@ -199,11 +194,11 @@ class GroupMember:
     def tick(self, now: float) -> None:
         """Call it when `next_due` has come, and after everything else."""
         if self.state is State.MEMBER and now >= self._session_until:
-            self._lose("no heartbeat was answered for a session", now)
+            self._lose("the session timed out without a heartbeat response", now)
         if (
             self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000
         ):  # max_poll: others shall have what nobody works on here
-            self._drop("nobody asked for records for max_poll_interval")
+            self._drop("the time between polls exceeded max_poll_interval_ms")
             self._leave_epoch = LEAVE
             self._send(LEAVE, now)
             self.state = State.IDLE
@@ -278,7 +273,6 @@ class GroupMember:
             self._out.append(Find())
 
     def coordinator_is(self, leader_epoch: int, now: float) -> None:
-        """It was found."""
         self.leader_epoch = max(self.leader_epoch, leader_epoch)
         self._beat_soon(now)
 
@@ -289,7 +283,7 @@ class GroupMember:
         if self.state is State.LEAVING:
             return
         if now >= self._session_until:
-            self._lose("its answer came after the session's end", now)
+            self._lose("the heartbeat response arrived after the session timed out", now)
             return
         self.state = State.MEMBER
         self._next = sent + self._interval
@@ -328,7 +322,7 @@ class GroupMember:
         self._next = now + BACKOFF_SECONDS
 
     def _left(self) -> None:
-        self._drop("the member has left")
+        self._drop("the member has left the group")
         self.state = State.LEFT
 
     def _lose(self, reason: str, now: float) -> None:

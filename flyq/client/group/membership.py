@@ -1,11 +1,9 @@
-"""A member of a group between two threads: one sends its heartbeats, the other runs the user's code (O3).
+"""Shares a `GroupMember` between the heartbeat thread and the application's thread (O3).
 
-All decisions are `GroupMember`'s; here it is kept under a lock, which is never held for longer than one of its steps.
-What is asked before every record takes no lock: it looks at a `View`, which is replaced as a whole.
+The lock is held for one state machine step at a time. The per-record check reads an immutable `View` without locking.
 
-A partition that is lost and given back is not the same holding: each adoption has a serial number, and whoever asks to
-hand out or commit names the one that he means. So what was read under an earlier adoption is never taken for the
-present one, however long the user's loop was blocked meanwhile.
+Each assignment of a partition has a serial number, which callers pass when they return or commit records. Records read
+before a partition was lost and reassigned are therefore rejected, however long the application's loop was blocked.
 """
 
 from __future__ import annotations
@@ -30,21 +28,19 @@ class Given(NamedTuple):
 
 
 class Asked(NamedTuple):
-    """These are asked back: finish, commit, then call `released`."""
+    """The coordinator revoked these partitions: finish, commit, then call `released`."""
 
     partitions: Serials
 
 
 class Taken(NamedTuple):
-    """These are somebody else's already."""
+    """These partitions may already belong to another member."""
 
     partitions: Serials
     reason: str
 
 
 class Joined(NamedTuple):
-    """It is a member now."""
-
     member: bytes
 
 
@@ -90,7 +86,7 @@ _NOTHING = View(MappingProxyType({}), float("-inf"), State.JOINING)
 
 
 class Membership:
-    """See the module. `tell` gets what has happened, in order, and must not block; `kick` wakes who calls `step`."""
+    """`tell` gets what has happened, in order, and must not block; `kick` wakes who calls `step`."""
 
     def __init__(self, member: GroupMember, clock: Callable[[], float], tell: Callable[[list[Event]], None]) -> None:
         self.group = member.group
@@ -153,7 +149,6 @@ class Membership:
         self.kick()
 
     def subscribe(self, topics: Iterable[str]) -> None:
-        """Other topics."""
         with self._lock:
             self._progress = None
             self._member.subscribe(list(topics), self._clock())
@@ -194,7 +189,6 @@ class Membership:
             self._member.polled(now)
 
     def answered(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> list[Send | Find]:
-        """A heartbeat's answer; what follows from it."""
         with self._lock:
             self._member.answered(request, response, self._clock())
             if not response.error:
@@ -221,7 +215,6 @@ class Membership:
         return [Trouble(error)]
 
     def coordinator_is(self, leader_epoch: int) -> None:
-        """It was found."""
         with self._lock:
             self._member.coordinator_is(leader_epoch, self._clock())
 

@@ -1,5 +1,11 @@
-"""Committed offsets over the wire: reading them behind a barrier (O2), committing them so that a retry changes nothing
-(O1). Any broker answers both."""
+"""Fetches, validates and stores a group's offsets, through any broker.
+
+Fetches use a read barrier (O2), and commits are idempotent (O1). Brokers do not check offsets against the log, so the
+client does.
+
+A start offset records what `auto_offset_reset="latest"` meant when the group subscribed, so that a crash before the
+first commit skips nothing. The first writer wins, and the first commit replaces it.
+"""
 
 from __future__ import annotations
 
@@ -72,18 +78,16 @@ async def fetch_committed(
 
 
 def as_offset(entry: CommittedPartition | None) -> OffsetAndMetadata | None:
-    """For users."""
     if entry is None or entry.offset < 0:
         return None
     return OffsetAndMetadata(entry.offset, entry.metadata.decode("utf-8", "surrogateescape"), entry.leader_epoch)
 
 
 def as_partition(key: PartitionKey, offset: OffsetAndMetadata, previous: int | None) -> OffsetCommitPartition:
-    """For the wire. Raises `UsageError`."""
     offset = checked_offset(offset)
     text = offset.metadata.encode("utf-8", "surrogateescape")
     if len(text) > MAX_OFFSET_METADATA:
-        raise UsageError(f"the metadata of an offset has at most {MAX_OFFSET_METADATA} bytes, not {len(text)}")
+        raise UsageError(f"offset metadata must be at most {MAX_OFFSET_METADATA} bytes, not {len(text)}")
     return OffsetCommitPartition(*key, offset.offset, offset.leader_epoch, text, previous)
 
 
@@ -95,7 +99,7 @@ async def send_commit(
     loop = asyncio.get_running_loop()
     outcome: dict[PartitionKey, OffsetCommitResult | FlyqError] = {}
     left, tries = {(p.topic_id, p.partition): p for p in request.partitions}, 0
-    last: FlyqError = RequestTimedOut("no broker has confirmed the commit in time; it may be done")
+    last: FlyqError = RequestTimedOut("the offset commit timed out; it may have been applied")
     while left:
         tries += 1
         again = OffsetCommitRequest(request.group, request.member, request.epoch, request.seq, list(left.values()))
@@ -126,12 +130,11 @@ async def send_commit(
 
 
 def checked_offset(offset: object) -> OffsetAndMetadata:
-    """What a user wants to commit. Raises `UsageError`."""
     found = OffsetAndMetadata(offset) if type(offset) is int else offset
     if not isinstance(found, OffsetAndMetadata):
-        raise UsageError(f"an offset is a number or an OffsetAndMetadata, not {offset!r}")
+        raise UsageError(f"offset must be an integer or an OffsetAndMetadata, not {offset!r}")
     if type(found.offset) is not int or not 0 <= found.offset < _OFFSETS:
-        raise UsageError(f"an offset is a number from 0 on, below 2^62, not {found.offset!r}")
+        raise UsageError(f"offset must be a non-negative integer below 2^62, not {found.offset!r}")
     return found
 
 
@@ -159,8 +162,8 @@ def refuse_lost(partitions: Collection[TopicPartition]) -> None:
     """Raises `CommitFailed`, if there are any that the consumer has no more."""
     if partitions:
         raise CommitFailed(
-            f"{', '.join(map(str, partitions))} cannot be committed: not this consumer's any more. The records after "
-            "the committed offset go to another member. Was a record held for longer than max_poll_interval_ms?"
+            f"{', '.join(map(str, partitions))} cannot be committed: no longer assigned to this consumer. Uncommitted "
+            "records will be redelivered. Check whether processing exceeded max_poll_interval_ms."
         )
 
 

@@ -1,8 +1,8 @@
-"""What a group's decisions do to a consumer: partitions given, asked back, and lost. In the user's loop.
+"""Applies assignment changes to a consumer, in the application's event loop.
 
-A given partition is read from where the group stands, which is asked for behind a barrier (O2). One that is asked back
-is released when the user has finished what he has of it, the listener has returned, and what is done is committed. What
-is lost is dropped at once: commits for it would be refused.
+An assigned partition starts at its committed offset, fetched with a read barrier (O2). A revoked partition is released
+once its returned records are processed, the listener has returned and the offset is committed. A lost partition is
+dropped immediately, because its commits would be rejected.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _FETCH_SECONDS = 10.0
 
 
 class Rebalance:
-    """See the module. `changed` is called after each step that the user's calls may be waiting for."""
+    """`changed` is called after each step that the user's calls may be waiting for."""
 
     def __init__(
         self,
@@ -169,7 +169,6 @@ class Rebalance:
             log.error("a rebalance failed", exc_info=error)
 
     def stop(self) -> None:
-        """Do nothing more."""
         for task in self._tasks:
             task.cancel()
 
@@ -194,7 +193,7 @@ class Rebalance:
                 )
             except FlyqError as error:
                 if not told:
-                    self._emit("group_trouble", f"committed offsets cannot be read now: {error.message}",
+                    self._emit("group_trouble", f"cannot fetch committed offsets: {error.message}",
                                error=type(error).__name__)  # fmt: skip
                 told = True
             else:
@@ -308,7 +307,7 @@ class Rebalance:
             self._membership.released({h.key: h.serial for h in still})
         if placed:
             shown = ", ".join(str(h.tp) for h in placed)
-            self._emit("partitions_revoked", f"gave back {shown}", partitions=[str(h.tp) for h in placed])
+            self._emit("partitions_revoked", f"revoked {shown}", partitions=[str(h.tp) for h in placed])
         self.settle()
 
     async def commit_due(self, some: Iterable[AssignedPartition] | None = None) -> None:
@@ -321,7 +320,6 @@ class Rebalance:
             self.report(await self._committer.commit(due))
 
     def report(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
-        """Tell what could not be committed."""
         for holding, error in outcome.items():
             if error is not None:
                 where = {} if holding.tp is None else {"topic": holding.tp.topic, "partition": holding.tp.partition}
@@ -361,7 +359,7 @@ class Rebalance:
                     await self._tell("on_partitions_revoked", placed)
                 await self.commit_due()
         except TimeoutError:
-            self._emit("commit_failed", "the consumer closes, and its last commit is not confirmed",
+            self._emit("commit_failed", "the consumer closed before its final commit was confirmed",
                        error="TimeoutError")  # fmt: skip
         self.stop()
         self._holdings.remove(list(self._holdings.by_key.values()), lost=False)

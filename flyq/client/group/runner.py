@@ -1,10 +1,8 @@
-"""The engine of `consumer.run`: records go through a handler side by side, in order where that is asked for, and are
-committed without gaps.
+"""Implements `consumer.run`: concurrent handlers, ordered by key or partition, with gap-free commits.
 
-One task asks for records while there is room for them (back-pressure), a task each handles them. A record that is not
-finished holds back the commits of its partition, not the others' work. The membership is told since when the oldest
-handler is at work, so one that hangs for longer than max_poll_interval loses its partitions, and slow ones lose
-nothing.
+One task polls while there is capacity, and each record is handled in its own task. An unfinished record blocks only its
+partition's commits. `max_poll_interval_ms` applies to the oldest running handler, so a hung handler loses the
+assignment but a series of slow ones does not.
 """
 
 from __future__ import annotations
@@ -63,7 +61,7 @@ class _Item:
 
 
 class Runner:
-    """See the module. `poll(limit)` gives records that are this consumer's."""
+    """`poll(limit)` gives records that are this consumer's."""
 
     def __init__(
         self,
@@ -74,13 +72,13 @@ class Runner:
         settings: RunSettings,
     ) -> None:
         if settings.ordering not in ("key", "partition"):
-            raise UsageError(f"ordering is 'key' or 'partition', not {settings.ordering!r}")
+            raise UsageError(f"ordering must be 'key' or 'partition', not {settings.ordering!r}")
         if type(settings.concurrency) is not int or settings.concurrency < 1:
-            raise UsageError(f"concurrency is a number from 1 on, not {settings.concurrency!r}")
+            raise UsageError(f"concurrency must be a positive integer, not {settings.concurrency!r}")
         if not isinstance(settings.retry, Retry):
-            raise UsageError(f"retry is a Retry(...), not {settings.retry!r}")
+            raise UsageError(f"retry must be a flyq.Retry, not {settings.retry!r}")
         if settings.shutdown_seconds < 0:
-            raise UsageError("shutdown_timeout_ms is at least 0")
+            raise UsageError("shutdown_timeout_ms must be at least 0")
         if settings.executor is not None:
             if not isinstance(settings.executor, Executor):
                 raise UsageError(f"executor must be a concurrent.futures.Executor, not {settings.executor!r}")
@@ -198,7 +196,6 @@ class Runner:
     # -- records ---------------------------------------------------------------------------------------------
 
     async def _feed(self) -> None:
-        """Read while there is room."""
         await self._dead_letters.check()
         while True:
             left = self._most - self._outstanding()

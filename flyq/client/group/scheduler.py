@@ -1,5 +1,4 @@
-"""Work in lanes: what shares a lane is done one after the other, in order; lanes run side by side, as many as there is
-room for. Pure."""
+"""Schedules items in order within a key and concurrently across keys. No I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ T = TypeVar("T")
 
 
 class KeyedScheduler(Generic[T]):
-    """At most `concurrency` items at work at once. Lanes take turns."""
+    """Runs at most `concurrency` items at a time, taking keys round-robin."""
 
     def __init__(self, concurrency: int) -> None:
         self._concurrency = concurrency
@@ -27,7 +26,6 @@ class KeyedScheduler(Generic[T]):
         return len(self._at_work)
 
     def add(self, lane: Hashable, item: T) -> None:
-        """Behind all others of its lane."""
         queue = self._queues.get(lane)
         if queue is None:
             queue = self._queues[lane] = deque()
@@ -45,13 +43,13 @@ class KeyedScheduler(Generic[T]):
         return lane, self._queues[lane].popleft()
 
     def back(self, lane: Hashable, item: T) -> None:
-        """It could not begin: it is the first of its lane again."""
+        """Return an item that could not start to the front of its queue."""
         self._queues[lane].appendleft(item)
         self.waiting += 1
         self.done(lane)
 
     def done(self, lane: Hashable) -> None:
-        """The item of this lane that was taken is done."""
+        """Mark the key's running item as finished."""
         self._at_work.remove(lane)
         if self._queues[lane]:
             self._ready.append(lane)

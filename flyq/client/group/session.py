@@ -1,5 +1,4 @@
-"""A consumer's part in its group, from the start to the end: membership or none, automatic commits, what may be handed
-out, and the way out."""
+"""A consumer's lifecycle in a group: joining or manual assignment, auto-commit, ownership checks and leaving."""
 
 from __future__ import annotations
 
@@ -33,7 +32,7 @@ _COMMIT_SHARE = 0.7
 
 
 class GroupSession:
-    """See the module. `topics` empty: without membership (then partitions are given by `assign`)."""
+    """`topics` empty: without membership (then partitions are given by `assign`)."""
 
     def __init__(
         self,
@@ -142,9 +141,8 @@ class GroupSession:
             self.rebalance.heard(events)
 
     async def subscribe(self, topics: Collection[str]) -> None:
-        """Other topics."""
         if self.rebalance is None or self.membership is None:
-            raise UsageError("subscribe is for members of a group; assign changes the partitions of this consumer")
+            raise UsageError("subscribe() requires a consumer created with topics; use assign() instead")
         before = self.rebalance.topics
         views = before | await self._prepare([name for name in topics if name not in before])
         self.rebalance.subscribed({name: views[name] for name in topics})
@@ -224,7 +222,6 @@ class GroupSession:
     # -- commits ---------------------------------------------------------------------------------------------
 
     def start_committing(self) -> None:
-        """By itself, every `auto_commit_interval_ms`."""
         if self._timer is None and self.commits_itself:
             self._timer = self._cluster.spawn(self._commit_now_and_then(), "flyq-auto-commit")
 
@@ -274,7 +271,7 @@ class GroupSession:
                     await self.commit_due()
         except TimeoutError:
             self._cluster.events.emit(
-                "group_trouble", "the consumer is closed, and the group has not confirmed that it left",
+                "group_trouble", "the consumer closed before the coordinator confirmed that it left the group",
                 error="TimeoutError",
             )  # fmt: skip
         finally:

@@ -1,12 +1,10 @@
-"""Gathers a producer's records into batches and decides what is sent when: a pure machine, time is an argument.
+"""Batches a producer's records and decides when to send them. No I/O; time is an argument.
 
-Order: a partition has at most one request under way, and what failed goes back to the front of its queue, so
-records of a partition reach its log in the order in which they were accepted, retries included. While a request is
-under way the next batches fill, so throughput does not need more than one. The numbers of an idempotent producer are
-kept by `sequences`.
+A partition has at most one request in flight, and failed batches return to the front of its queue, so retries preserve
+order. Later batches fill in the meantime, so one request is enough for throughput.
 
-Bounds: the sum of `size` of all batches that are not done stays within `buffer_memory`, except for the headers of
-batches that a topic change adds.
+The total `size` of incomplete batches stays within `buffer_memory`, except for the batch headers added when records are
+rebatched because a topic was recreated or its size limit lowered.
 """
 
 from __future__ import annotations
@@ -51,7 +49,7 @@ _BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 
 
 class Accumulator:
-    """See the module. `wake_at` is when `ready` or `expire` may have something for its owner to do; it only falls
+    """`wake_at` is when `ready` or `expire` may have something for its owner to do; it only falls
     by itself, and the owner raises it again to `next_wakeup()` once it has looked."""
 
     def __init__(
@@ -82,11 +80,9 @@ class Accumulator:
     # -- records in ---------------------------------------------------------------------------------------
 
     def topic(self, view: TopicView, partitioner: Partitioner) -> TopicQueues:
-        """Queues for a topic."""
         return TopicQueues(view, partitioner, self._batch_size, self._largest)
 
     def update(self, topic: TopicQueues, view: TopicView) -> None:
-        """The topic's metadata has changed."""
         topic.update(view, self._batch_size, self._largest)
         if topic.retired:
             self.recreated[topic] = None
@@ -185,7 +181,7 @@ class Accumulator:
         if size + EMPTY_SIZE > self._largest:
             setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
             raise RecordTooLarge(
-                f"a record of {size} bytes does not fit the producer's {setting}={self._largest}",
+                f"a record of {size} bytes exceeds the producer's {setting}={self._largest}",
                 {"size": size, "limit": self._largest - EMPTY_SIZE},
             )
         if size + EMPTY_SIZE > topic.record_limit:  # `size` is an upper bound; the broker checks the encoded size
@@ -194,32 +190,30 @@ class Accumulator:
             )
             if encoded > topic.record_limit:
                 raise RecordTooLarge(
-                    f"a record of {encoded} bytes, including its batch header, does not fit "
+                    f"a record of {encoded} bytes, including its batch header, exceeds "
                     f"max.message.bytes={topic.record_limit} of topic {topic.name}",
                     {"size": encoded, "limit": topic.record_limit},
                 )
         return size + EMPTY_SIZE
 
     def has_room(self, size: int) -> bool:
-        """Would `size` more bytes fit?"""
         return self.buffered + size <= self.buffer_memory
 
     def _full(self, size: int) -> str:
         return (
-            f"{self.buffered} of buffer_memory={self.buffer_memory} bytes wait to be delivered, no room for {size} "
-            "more; await room(), use send(), or send less"
+            f"the buffer is full: {self.buffered} of buffer_memory={self.buffer_memory} bytes are in use and {size} "
+            "more are needed; await room() or use send()"
         )
 
     def queue(self, topic: TopicQueues, partition: int) -> PartitionQueue:
         """Return the queue of a partition. Raises `UsageError` if there is no such partition."""
         if type(partition) is not int or not 0 <= partition < topic.count:
-            raise UsageError(f"{topic.name} has the partitions 0 to {topic.count - 1}, not {partition!r}")
+            raise UsageError(f"topic {topic.name} has partitions 0 to {topic.count - 1}, not {partition!r}")
         return topic.queues[partition]
 
     # -- what to send -------------------------------------------------------------------------------------
 
     def ready(self, now: float) -> list[PartitionQueue]:
-        """Queues of which something should be sent now."""
         return [queue for queue in self._active if self._ready_at(queue) <= now]
 
     def _ready_at(self, queue: PartitionQueue) -> float:
@@ -465,11 +459,7 @@ class Accumulator:
 
     def _too_late(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
         last = f"; last error: {queue.last_error.message}" if queue.last_error is not None else ""
-        fate = (
-            "it is unknown whether they are in the log: a retry may have written them"
-            if batch.unknown
-            else "they were not written"
-        )
+        fate = "the outcome is unknown: they may have been written" if batch.unknown else "they were not written"
         count = batch.count or len(batch.values)
         return DeliveryTimeout(
             f"{count} records for {batch.topic}-{batch.partition} were not acknowledged within "
@@ -499,15 +489,14 @@ def _after_unknown(error: FlyqError) -> FlyqError:
     if error.details.get("outcome") == "unknown":
         return error
     return type(error)(
-        f"{error.message}; it is unknown whether they are in the log: an attempt may have written the records",
+        f"{error.message}; the outcome is unknown: an earlier attempt may have written the records",
         error.details | {"outcome": "unknown"},
     )
 
 
 def check_timestamp(timestamp: int) -> int:
-    """A timestamp that a user gave. Raises `InvalidRecord`."""
     if type(timestamp) is not int or not 0 <= timestamp <= _LARGEST_TIMESTAMP:
-        raise InvalidRecord(f"a timestamp is milliseconds since 1970, not {timestamp!r}")
+        raise InvalidRecord(f"timestamp must be an integer number of milliseconds since 1970, not {timestamp!r}")
     return timestamp
 
 

@@ -236,7 +236,7 @@ class Delivery(msgspec.Struct, gc=False):
         try:
             callback(self)
         except Exception:  # the producer is in the middle of its work on this and other batches
-            log.exception("a delivery's callback failed")
+            log.exception("a delivery callback failed")
 
     def __await__(self) -> Generator[object, None, RecordMetadata]:
         while not self._batch.done:

@@ -1,7 +1,4 @@
-"""Many records at once into an accumulator, as columns: the fast path of `send_many`.
-
-Nothing here loops over records in Python but where records of several partitions have to be told apart.
-"""
+"""The fast path of `send_many`: appends records as columns, looping in Python only to split them by partition."""
 
 from __future__ import annotations
 
@@ -30,7 +27,6 @@ class Columns(NamedTuple):
 
 
 def columns_of(keys: Sequence[bytes | None] | None, values: Sequence[bytes | None]) -> Columns:
-    """The columns with their size."""
     size = PER_RECORD * len(values) + _length(values)
     return Columns(keys, values, size if keys is None else size + _length(keys))
 
@@ -62,7 +58,6 @@ def as_columns(records: Sequence[Any]) -> Columns | None:
 
 
 def sizes_of(columns: Columns) -> list[int]:
-    """`record_size` of each record."""
     values = columns.values
     plain = [len(v) + PER_RECORD if v is not None else PER_RECORD for v in values]
     if columns.keys is None:
@@ -98,7 +93,6 @@ def spread(topic: TopicQueues, columns: Columns, partition: int | None) -> dict[
 
 
 def pick(columns: Columns, indices: list[int]) -> Columns:
-    """The records of these indices."""
     if len(indices) == 1:
         at = indices[0]
         return columns_of(None if columns.keys is None else (columns.keys[at],), (columns.values[at],))
@@ -119,7 +113,6 @@ class _Feed:
         self._ends: list[int] | None = None
 
     def next_size(self) -> int:
-        """Of the next record."""
         keys, values, _ = self.columns
         return PER_RECORD + len(values[self.at] or b"") + len((keys and keys[self.at]) or b"")
 
@@ -162,7 +155,6 @@ def extend_sticky(machine: Accumulator, topic: TopicQueues, columns: Columns, ti
 
 
 def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: int, now: float) -> Span:
-    """Fill one batch with what comes next."""
     limit = queue.topic.batch_limit
     batch = queue.open
     if batch is None or batch.size + feed.next_size() > limit:
@@ -187,5 +179,4 @@ def bulk_room(columns: Columns, topic: TopicQueues) -> int:
 
 
 def all_fit(columns: Columns, limit: int) -> bool:
-    """Has each record room in a batch of `limit` bytes?"""
     return columns.size + EMPTY_SIZE <= limit or max(sizes_of(columns)) + EMPTY_SIZE <= limit

@@ -1,4 +1,4 @@
-"""What is told of batches that failed or may be in the log more than once (P5): nothing is hidden."""
+"""Reports failed deliveries and possible duplicates (P5)."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def warn_of_copies(events: Notifier, queue: PartitionQueue) -> None:
         copies = 1 + max(batch.unknown for batch in doubtful)
         events.emit(
             "possible_duplicate",
-            f"{records} records of {queue.topic.name}-{queue.partition} were sent again after attempts whose "
-            f"outcome is unknown: they may be in the log up to {copies} times",
+            f"{records} records for {queue.topic.name}-{queue.partition} were retried after attempts with an unknown "
+            f"outcome: they may be in the log up to {copies} times",
             topic=queue.topic.name,
             partition=queue.partition,
             records=records,
@@ -56,8 +56,8 @@ def report(events: Notifier, lost: Iterable[Batch]) -> None:
         if batch.sequence >= 0 and error is not None and error.details.get("outcome") == "unknown":
             events.emit(
                 "possible_duplicate",
-                f"{batch.count} records for {batch.topic}-{batch.partition} may be in the log although they failed: "
-                "sent again they may be there twice",
+                f"{batch.count} failed records for {batch.topic}-{batch.partition} may have been written; resending "
+                "them may create duplicates",
                 topic=batch.topic,
                 partition=batch.partition,
                 records=batch.count,

@@ -1,8 +1,7 @@
-"""What a producer does about leaders that fail.
+"""Producer failover: reports failed leaders to `LeaderWatch` and redirects records to their successors.
 
-A leader that refuses, is gone or keeps silent is told to the cluster's `watch`. When that finds a newer one, records go
-there at once; a request that the old one has not answered is given up then, its outcome unknown: it may hang for as
-long as a broker is paused or cut off from the others, and it names an epoch that is over.
+A request in flight to the old leader is then abandoned with an unknown outcome: its epoch is stale, and it could hang
+for as long as that broker is paused or partitioned.
 """
 
 from __future__ import annotations
@@ -74,7 +73,6 @@ class Failover:
         self._stopped = False
 
     def stop(self) -> None:
-        """Nothing is sent any more."""
         self._stopped = True
 
     def suspect(self, now: float) -> bool:
@@ -157,7 +155,7 @@ class Failover:
         if not moved:
             return
         error = ConnectionLost(
-            f"broker {request.broker} has not answered for {now - request.sent_at:.1f} s, and another one leads now"
+            f"broker {request.broker} has not responded for {now - request.sent_at:.1f} s and is no longer the leader"
         )
         for at, queue in moved:
             request.queues[at] = None

@@ -1,4 +1,4 @@
-"""Gets an idempotent producer its id and the next epochs, from whichever broker answers (P1, P5)."""
+"""Obtains an idempotent producer's ID and later epochs from any broker (P1, P5)."""
 
 from __future__ import annotations
 
@@ -72,8 +72,8 @@ class IdentitySource:
         if before is not None:
             self._cluster.events.emit(
                 "producer_epoch_raised",
-                f"producer {before.producer_id} goes on as {found.producer_id} with epoch {found.epoch}: the sequence "
-                "of a partition was broken",
+                f"producer {before.producer_id} continues as {found.producer_id} with epoch {found.epoch} to reset a "
+                "partition's sequence numbers",
                 producer_id=found.producer_id,
                 epoch=found.epoch,
             )

@@ -491,7 +491,7 @@ class Producer:
                 await wait_all(dict.fromkeys(batches))
         except TimeoutError:
             raise DeliveryTimeout(
-                f"{self._machine.buffered} bytes were still not delivered after {timeout_ms} ms"
+                f"flush timed out with {self._machine.buffered} bytes undelivered after {timeout_ms} ms"
             ) from None
 
     async def aclose(self, timeout_ms: int | None = None) -> None:
@@ -527,7 +527,7 @@ class Producer:
     def _stop(self) -> None:
         self._unrouted.stop()
         self._sender.stop(
-            ClientClosed("the producer closed before an acknowledgement came; the records may or may not be in the log")
+            ClientClosed("the producer closed before the acknowledgement; the records may or may not be in the log")
         )
 
     @property
@@ -586,5 +586,6 @@ def as_message(record: Any) -> Message:
     if isinstance(record, tuple) and len(record) in (2, 3):
         return Message(record[1], record[0], record[2] if len(record) == 3 else None)
     raise InvalidRecord(
-        f"a record is bytes, a (key, value) or (key, value, headers) tuple or a Message, not {type(record).__name__}"
+        "a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not "
+        f"{type(record).__name__}"
     )

@@ -1,4 +1,4 @@
-"""What waits for each partition of a topic, and what the accumulator hands out of it."""
+"""The accumulator's per-topic and per-partition batch queues."""
 
 from __future__ import annotations
 
@@ -36,7 +36,6 @@ class PartitionQueue:
 
     @property
     def tp(self) -> TopicPartition:
-        """Its partition."""
         return TopicPartition(self.topic.name, self.partition)
 
 

@@ -1,7 +1,4 @@
-"""Takes what an `Accumulator` has ready to the leaders of its partitions, and what they answer back to it.
-
-What is done about leaders that fail is in `failover`.
-"""
+"""Sends an `Accumulator`'s ready batches to partition leaders, within the in-flight limit, and applies responses."""
 
 from __future__ import annotations
 
@@ -51,19 +48,19 @@ class InFlightRequests:
         self.waiting: list[PartitionQueue] = []
 
     def wait(self, queues: Sequence[PartitionQueue]) -> None:
-        """There are enough requests under way."""
+        """Hold queues while the broker is at its in-flight limit."""
         hold(queues)
         self.waiting.extend(queues)
 
     def go_on(self) -> None:
-        """There may be room, or another way."""
+        """Release the held queues: a request completed or a leader changed."""
         for queue in self.waiting:
             queue.retry_at = 0.0
         self.waiting.clear()
 
 
 def hold(queues: Sequence[PartitionQueue]) -> None:
-    """Not ready until somebody says so."""
+    """Keep queues from becoming ready until they are released."""
     for queue in queues:
         queue.retry_at = float("inf")
 
@@ -211,12 +208,12 @@ class Sender:
         if view is None:
             error = self._cluster.cache.errors.get(topic.name)
             self.topics.close(topic.name)
-            self._drop(queue, error or UnknownTopic(f"the topic {topic.name!r} is gone"))
+            self._drop(queue, error or UnknownTopic(f"topic {topic.name!r} no longer exists"))
             return None
         if view is not topic.view:
             self._machine.update(topic, view)
         if queue.partition >= len(view.partitions):
-            self._drop(queue, UnknownPartition(f"{topic.name} has no partition {queue.partition} any more"))
+            self._drop(queue, UnknownPartition(f"topic {topic.name} no longer has partition {queue.partition}"))
             return None
         return view.partitions[queue.partition]
 
@@ -265,7 +262,7 @@ class Sender:
                     if queue.batches:
                         break  # the next request has room for it
                 else:  # cannot be: `append` takes nothing that does not fit a request
-                    self._drop(queue, ClientClosed("a batch is larger than the broker takes"))
+                    self._drop(queue, ClientClosed("a batch exceeds the broker's request size limit"))
                 at += 1
                 continue
             sealed = [batch.seal(0) for batch in batches]
@@ -326,7 +323,7 @@ class Sender:
             if error is None:
                 self._machine.succeeded(queue, -1)
             else:  # what the socket had taken may have arrived, and trying again is not asked for
-                final = ConnectionLost(f"sent without acknowledgement, then: {error}", {"outcome": "unknown"})
+                final = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
                 self._report(self._machine.failed(queue, final, unknown=True, now=now, retry=False))
         self._after(road)
@@ -335,13 +332,13 @@ class Sender:
         self, road: InFlightRequests, request: Outstanding, answer: asyncio.Future[tuple[Message, memoryview]]
     ) -> None:
         self._requests.pop(request, None)
-        error = ConnectionLost("the call was given up") if answer.cancelled() else answer.exception()
+        error = ConnectionLost("the request was cancelled") if answer.cancelled() else answer.exception()
         if error is None:
             response = answer.result()[0]
             if isinstance(response, ProduceResponse) and len(response.partitions) == len(request.queues):
                 self._take_results(request, response)
             else:
-                error = ConnectionLost("the broker's answer does not fit the request")
+                error = ConnectionLost("the produce response does not match the request")
         if error is not None:
             self._take_failure(request, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
         self._after(road)

@@ -1,11 +1,11 @@
-"""The numbers of an idempotent producer's batches (P1, P4, P5): a pure machine beside the accumulator.
+"""Sequence numbers of an idempotent producer (P1, P4, P5). No I/O.
 
-A batch gets its numbers when it is first taken for a request and keeps them through all retries: a broker that has it
-already answers with its offset. A partition has at most `MAX_NUMBERED` batches with numbers and without an answer.
+A batch is numbered when first sent and keeps its sequence on retries, so that the broker can deduplicate it. A
+partition has at most `MAX_NUMBERED` numbered, unacknowledged batches.
 
-When a batch with numbers is given up, the sequence would have a gap. If neither it nor what was numbered behind it can
-be in the log, the numbers are taken back. Else the partition is stale: it goes on from 0 under a newer epoch, and
-batches that may be in the log are never sent again under other numbers: they fail with `DeliveryUnknown` (P5).
+Abandoning a numbered batch would leave a gap. If neither it nor a later batch can be in the log, the numbers are
+reused. Otherwise the partition is stale and restarts at 0 under a newer epoch. Batches that may be in the log are never
+renumbered: they fail with `DeliveryUnknown` (P5).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _MAX_EPOCH = 2**15 - 1
 
 
 class Identity(NamedTuple):
-    """What a broker gave to this producer."""
+    """A producer ID and epoch."""
 
     producer_id: int
     epoch: int
@@ -47,7 +47,6 @@ class Sequencer:
         return None if self._spent else self.identity
 
     def learned(self, identity: Identity) -> None:
-        """The owner got another identity."""
         self.identity = identity
         self.wanted = False
         self._spent = False
@@ -121,8 +120,7 @@ def unknown_delivery(batch: Batch, error: FlyqError | None) -> DeliveryUnknown:
     """Why a batch fails whose earlier attempts had no answer."""
     said = f" ({error.message})" if error is not None else ""
     return DeliveryUnknown(
-        f"{batch.count} records for {batch.topic}-{batch.partition} were sent without an answer, and their sequence in "
-        f"the partition is broken now{said}: they may or may not be in the log, and sending them again may duplicate "
-        "them",
+        f"{batch.count} records for {batch.topic}-{batch.partition} were not acknowledged and their sequence numbers "
+        f"are no longer valid{said}: they may or may not be in the log, and resending them may create duplicates",
         {"outcome": "unknown", "attempts": batch.attempts},
     )

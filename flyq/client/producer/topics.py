@@ -1,8 +1,7 @@
-"""The topics that a producer has written to, kept in step with their metadata.
+"""Keeps a producer's topic queues in step with the metadata.
 
-A topic has the same queues for as long as they are remembered, also while metadata does not name it (rights that are
-taken and given back): they know the next numbers of its partitions, and a partition that began at 0 again under the
-same identity would have its new records taken for copies of old ones, and lost (P3).
+Queues outlive a topic's absence from the metadata (an ACL may be revoked and restored), because they hold the sequence
+numbers. Restarting at 0 with the same producer ID and epoch would get new records dropped as duplicates (P3).
 """
 
 from __future__ import annotations
@@ -52,7 +51,6 @@ class Topics:
         cluster.cache.listeners.add(self._changed)
 
     def stop(self) -> None:
-        """Stop following metadata."""
         self._cluster.cache.listeners.discard(self._changed)
         if self._timer is not None:
             self._timer.cancel()

@@ -54,7 +54,7 @@ class Unrouted:
         if size > self._machine.buffer_memory:
             raise RecordTooLarge(f"a record of {size} bytes is larger than buffer_memory")
         if not self._machine.has_room(size):
-            raise BufferFull("the buffer has no room while the topic is looked up; await room() or use send()")
+            raise BufferFull("the buffer is full while waiting for topic metadata; await room() or use send()")
         entries = self._entries(topic)
         last = entries[-1] if entries else None
         if not isinstance(last, _Records):
@@ -84,7 +84,7 @@ class Unrouted:
 
     def stop(self) -> None:
         """Fail all waiting records, because the producer is closing."""
-        self._stopped = ClientClosed("the producer closed before the topic was known")
+        self._stopped = ClientClosed("the producer closed before the topic's metadata arrived")
         for topic, task in list(self._tasks.items()):
             task.cancel()
             self._finish(topic, self._stopped)

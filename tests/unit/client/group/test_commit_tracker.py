@@ -42,5 +42,5 @@ def test_one_that_never_finishes_holds_back_the_rest() -> None:
             tracker.finished(offset, 1)
     assert (tracker.committable, tracker.oldest, len(tracker)) == (7, 7, 93)
     for wrong in (99, 5):
-        with pytest.raises(ValueError, match="comes after"):
+        with pytest.raises(ValueError, match="is not greater than"):
             tracker.added(wrong)
