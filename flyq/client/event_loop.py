@@ -80,7 +80,7 @@ class CooperativeYield:
     """
 
     def __init__(self) -> None:
-        self.owed: set[asyncio.Task[Any]] = set()
+        self.deferred: set[asyncio.Task[Any]] = set()
 
     async def take(self) -> None:
         """Yield to the event loop once, deferring any cancellation."""
@@ -89,18 +89,18 @@ class CooperativeYield:
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             assert task is not None
-            self.owed.add(task)
+            self.deferred.add(task)
             asyncio.get_running_loop().call_soon(self._cancel, task, error.args)
 
-    async def pay(self) -> None:
+    async def deliver_cancellation(self) -> None:
         """Deliver the current task's deferred cancellation, if any."""
-        if asyncio.current_task() in self.owed:
+        if asyncio.current_task() in self.deferred:
             await asyncio.sleep(0)
 
     def _cancel(self, task: asyncio.Task[Any], message: tuple[Any, ...]) -> None:
         """The task waits for something else, or has ended. Whoever cancelled it may have taken that back, as
         `asyncio.timeout` does at the end of its block."""
-        self.owed.discard(task)
+        self.deferred.discard(task)
         if task.cancelling():
             task.uncancel()  # it is the same cancellation, not another one
             task.cancel(*message)

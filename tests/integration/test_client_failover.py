@@ -121,7 +121,7 @@ async def test_a_leader_that_keeps_silent_is_not_waited_for(cluster: FakeCluster
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
         client._open_cluster().watch.suspect_seconds = 0.1
-        client._open_cluster()._roads.patience = 0.05
+        client._open_cluster()._selector.hedge_delay = 0.05
         await producer.send_and_wait("t", b"a", partition=0)
         getattr(cluster, how)(1)
         sent = await producer.send("t", b"b", partition=0)
@@ -172,7 +172,7 @@ async def test_a_consumer_leaves_a_leader_that_keeps_silent(cluster: FakeCluster
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
         watch = client._open_cluster().watch
         watch.suspect_seconds = 0.1
-        client._open_cluster()._roads.patience = 0.05
+        client._open_cluster()._selector.hedge_delay = 0.05
         tp = TopicPartition("t", 0)
         async with client.consumer(partitions=[tp], auto_offset_reset="earliest", fetch_max_wait_ms=50) as consumer:
             await producer.send_and_wait("t", b"a", partition=0)

@@ -20,7 +20,7 @@ class BrokerSelector:
 
     def __init__(self, random: Random, request_seconds: float) -> None:
         self._random = random
-        self.patience = min(PATIENCE, request_seconds / 4)
+        self.hedge_delay = min(PATIENCE, request_seconds / 4)
         self._asked: dict[int, float] = {}
         self._unanswered: dict[int, float] = {}
 
@@ -38,7 +38,7 @@ class BrokerSelector:
             del self._unanswered[broker]
 
     def is_silent(self, broker: int, now: float) -> bool:
-        return now - self._unanswered.get(broker, now) >= self.patience
+        return now - self._unanswered.get(broker, now) >= self.hedge_delay
 
     def order(self, brokers: Iterable[int], is_open: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
         mixed = list(brokers)

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.broker_selector import BrokerSelector
 from flyq.client.cluster.connection import Connection, Connector
-from flyq.client.cluster.hedging import AllFailed, Answered, answers_of, first_of
+from flyq.client.cluster.hedging import AllFailed, RequestFailed, broker_errors, hedge
 from flyq.client.cluster.leader_watch import LeaderWatch
 from flyq.client.cluster.metadata import MetadataCache, TopicView
 from flyq.client.cluster.refresher import Refresher
@@ -81,7 +81,7 @@ class Cluster:
         self._links: dict[int, _Link] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._loop = asyncio.get_running_loop()
-        self._roads = BrokerSelector(self.random, settings.request_timeout_ms / 1000)
+        self._selector = BrokerSelector(self.random, settings.request_timeout_ms / 1000)
         self._refresher = Refresher(self)
         self.watch = LeaderWatch(self, settings.request_timeout_ms / 1000)
         self._unreachable = False
@@ -165,7 +165,7 @@ class Cluster:
         """A connection to whichever broker answers, those of `avoid` last. Raises `BrokerUnreachable` naming every
         address and what came back from it."""
         self.check_open()
-        return await self._first(self._ways(avoid))
+        return await self._first(self._attempts(avoid))
 
     async def ask_any(
         self,
@@ -184,23 +184,23 @@ class Cluster:
         async def ask(way: Callable[[], Awaitable[Connection]]) -> M:
             connection = await way()
             broker = connection.hello.broker_id
-            self._roads.asked(broker, self._loop.time())
+            self._selector.asked(broker, self._loop.time())
             try:
                 answer, _ = await self.request(connection, api, message, response)
-                self._roads.answered(broker)
+                self._selector.answered(broker)
                 if accept is not None:
                     accept(broker, answer)
             except FlyqError as error:
-                raise Answered(error) from None
+                raise RequestFailed(error) from None
             return answer
 
-        return await self._first([functools.partial(ask, way) for way in self._ways(avoid)])
+        return await self._first([functools.partial(ask, way) for way in self._attempts(avoid)])
 
-    async def _first(self, ways: Sequence[Callable[[], Awaitable[T]]]) -> T:
+    async def _first(self, attempts: Sequence[Callable[[], Awaitable[T]]]) -> T:
         try:
-            found = await first_of(ways, self._roads.patience)
+            found = await hedge(attempts, self._selector.hedge_delay)
         except AllFailed as failed:
-            answers = answers_of(failed.errors)
+            answers = broker_errors(failed.errors)
             if answers:
                 raise answers[-1] from None
             tried = [error.message for error in failed.errors]
@@ -229,17 +229,19 @@ class Cluster:
         known = {str(Address(at.host, at.port)) for at in self.cache.brokers.values()}
         return foreign.issuperset(map(str, self._bootstrap)) or 2 * len(foreign & known) > len(known)
 
-    def _ways(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
+    def _attempts(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
         """Return one connection attempt per broker, in order of preference."""
         known = {broker: Address(at.host, at.port) for broker, at in self.cache.brokers.items()}
         ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
         for broker, connection in ready.items():
-            self._roads.heard(broker, connection.last_received)
-        order = self._roads.order({*known, *ready}, frozenset(ready), avoid, self._loop.time())
-        ways: list[Callable[[], Awaitable[Connection]]] = []
-        ways += [functools.partial(self.connection, broker) for broker in order if broker not in avoid]
-        ways += [functools.partial(self._adopted, at) for at in self._roads.addresses(self._bootstrap, known.values())]
-        return ways + [functools.partial(self.connection, broker) for broker in order if broker in avoid]
+            self._selector.heard(broker, connection.last_received)
+        order = self._selector.order({*known, *ready}, frozenset(ready), avoid, self._loop.time())
+        attempts: list[Callable[[], Awaitable[Connection]]] = []
+        attempts += [functools.partial(self.connection, broker) for broker in order if broker not in avoid]
+        attempts += [
+            functools.partial(self._adopted, at) for at in self._selector.addresses(self._bootstrap, known.values())
+        ]
+        return attempts + [functools.partial(self.connection, broker) for broker in order if broker in avoid]
 
     async def _adopted(self, address: Address) -> Connection:
         return self._adopt(await self._connect(address))
@@ -308,7 +310,7 @@ class Cluster:
         link.connection = connection
         connection.on_refusal = self._refused
         link.failures = 0
-        self._roads.answered(broker_id)
+        self._selector.answered(broker_id)
         connection.closed.add_done_callback(functools.partial(self._lost, link, connection))
         self.events.emit("connected", f"connected to broker {broker_id}", broker=broker_id)
         return connection

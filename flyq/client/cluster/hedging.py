@@ -19,7 +19,7 @@ class AllFailed(Exception):
         self.errors = errors
 
 
-class Answered(FlyqError):
+class RequestFailed(FlyqError):
     """The broker was reached, but the request failed with `error`."""
 
     def __init__(self, error: FlyqError) -> None:
@@ -27,26 +27,26 @@ class Answered(FlyqError):
         self.error = error
 
 
-def answers_of(errors: Sequence[FlyqError]) -> list[FlyqError]:
+def broker_errors(errors: Sequence[FlyqError]) -> list[FlyqError]:
     """Return the errors from brokers that were reached: request errors, or else authentication failures."""
-    answers = [error.error for error in errors if isinstance(error, Answered)]
+    answers = [error.error for error in errors if isinstance(error, RequestFailed)]
     return answers or [error for error in errors if isinstance(error, AuthenticationFailed)]
 
 
-async def first_of(ways: Iterable[Callable[[], Awaitable[T]]], patience: float) -> T:
+async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: float) -> T:
     """Return the first successful result and cancel the other attempts.
 
     An attempt still pending after `hedge_delay` seconds continues concurrently with the next. Raises `AllFailed` if all
     raise a `FlyqError`; any other exception propagates immediately.
     """
-    left = list(reversed(list(ways)))
+    left = list(reversed(list(attempts)))
     running: set[asyncio.Future[T]] = set()
     errors: list[FlyqError] = []
     try:
         while left or running:
             if left:
                 running.add(asyncio.ensure_future(left.pop()()))
-            timeout = patience if left else None
+            timeout = hedge_delay if left else None
             done, _ = await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 running.discard(task)

@@ -50,7 +50,7 @@ def is_leadership(error: FlyqError) -> bool:
     return isinstance(error, _LEADERSHIP)
 
 
-class Refreshed(Protocol):
+class WatchedCluster(Protocol):
     """What the watch needs of the cluster."""
 
     cache: MetadataCache
@@ -61,7 +61,7 @@ class Refreshed(Protocol):
     async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None: ...
 
 
-class Behind:
+class NewLeaderBackoff:
     """How soon to try a broker again that has not heard yet what the client knows: the next leader may learn that it
     leads a moment after the old one has told everybody. `times` is how often each has tried."""
 
@@ -95,7 +95,7 @@ class _Lost:
 
 
 class LeaderWatch:
-    def __init__(self, cluster: Refreshed, request_seconds: float) -> None:
+    def __init__(self, cluster: WatchedCluster, request_seconds: float) -> None:
         self._cluster = cluster
         self.suspect_seconds = min(SUSPECT_SECONDS, request_seconds / 2)
         self._loop = asyncio.get_running_loop()

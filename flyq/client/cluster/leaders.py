@@ -131,7 +131,7 @@ async def _ask_one(
             for at in range(0, len(partitions), MAX_PARTITIONS_PER_REQUEST):
                 some = partitions[at : at + MAX_PARTITIONS_PER_REQUEST]
                 for led, result in zip(some, await ask(connection, some), strict=True):
-                    outcome[led.tp] = _judge(cluster, led, result)
+                    outcome[led.tp] = _classify(cluster, led, result)
     except TimeoutError:
         late = RequestTimedOut(f"broker {broker} did not respond in time")
         return {**{led.tp: late for led in partitions}, **outcome}
@@ -140,7 +140,7 @@ async def _ask_one(
     return outcome
 
 
-def _judge(cluster: Cluster, led: Led, result: R) -> R | FlyqError:
+def _classify(cluster: Cluster, led: Led, result: R) -> R | FlyqError:
     if not result.error:
         return result
     error = error_from_code(result.error, result.message, result.details)

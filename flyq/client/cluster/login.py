@@ -46,16 +46,18 @@ async def open_connection(
     if not login.user:
         return connection
     try:
-        seconds = await _show_password(connection, login, timeout)
+        seconds = await _scram_login(connection, login, timeout)
     except BaseException:
         connection.abort()
         raise
-    staying = asyncio.get_running_loop().create_task(_stay(connection, login, seconds, timeout), name="flyq-login")
+    staying = asyncio.get_running_loop().create_task(
+        _reauthenticate(connection, login, seconds, timeout), name="flyq-login"
+    )
     connection.closed.add_done_callback(lambda _: staying.cancel())
     return connection
 
 
-async def _show_password(connection: ClientConnection, login: Login, timeout: float) -> float:
+async def _scram_login(connection: ClientConnection, login: Login, timeout: float) -> float:
     """Authenticate with SCRAM and return the session lifetime in seconds."""
     certificate = connection.certificate
     binding = None if certificate is None else endpoint_binding(certificate)
@@ -72,12 +74,12 @@ async def _show_password(connection: ClientConnection, login: Login, timeout: fl
     return answer.session_ms / 1000
 
 
-async def _stay(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
+async def _reauthenticate(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
     """Log in again before the time is over. When that fails the connection ends, and the next one says why."""
     while True:
         await asyncio.sleep(seconds * _AGAIN)
         try:
-            seconds = await _show_password(connection, login, timeout)
+            seconds = await _scram_login(connection, login, timeout)
         except (ConnectionLost, RequestTimedOut):
             return
         except FlyqError:

@@ -15,7 +15,7 @@ from flyq.protocol import apis
 from flyq.protocol.apis import Api
 
 
-class Asked(Protocol):
+class MetadataSource(Protocol):
     """What a refresh needs of the cluster."""
 
     cache: MetadataCache
@@ -37,7 +37,7 @@ class Asked(Protocol):
 class Refresher:
     """One client's. A failure is told by the event `metadata_failed`, loudly only when the one before succeeded."""
 
-    def __init__(self, cluster: Asked) -> None:
+    def __init__(self, cluster: MetadataSource) -> None:
         self._cluster = cluster
         self._wanted: set[str] = set()
         self._avoid: set[int] = set()

@@ -22,7 +22,7 @@ _FIRST_BYTES = 64 * KIB
 """Most people want a few records; each further fetch asks for twice as much."""
 
 
-class _Walk:
+class _BackwardReader:
     """One partition on its way down; offsets from `end` on have been handed out."""
 
     def __init__(self, cluster: Cluster, settings: ConsumerSettings, tp: TopicPartition, start: int, end: int) -> None:
@@ -85,7 +85,7 @@ async def read_backwards(
     for tp in tps:
         start, end = starts[tp], ends[tp]
         if not isinstance(start, FlyqError) and not isinstance(end, FlyqError):
-            walks.append(_Walk(cluster, settings, tp, start.offset, end.offset))
+            walks.append(_BackwardReader(cluster, settings, tp, start.offset, end.offset))
     left = count
     while left > 0:
         walks = [walk for walk in walks if await walk.fill()]

@@ -21,7 +21,7 @@ from flyq.client.consumer.decode import check, is_heavy, to_records
 from flyq.client.consumer.fetch_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
-from flyq.client.consumer.pending_records import Chunk, Gathered
+from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
@@ -40,7 +40,7 @@ from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
 
 _Records = dict[TopicPartition, list[ConsumerRecord]]
 
-_BREATH = 0.005
+_YIELD_INTERVAL = 0.005
 """Seconds after which a consumer that never has to wait lets the loop run once."""
 
 
@@ -66,10 +66,10 @@ class Consumer:
             raise UsageError("pass either topics or partitions, not both")
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
-        self._found = Gathered()
+        self._found = PollBuffer()
         """By the call under way."""
         self._asking = False
-        self._breath_at = 0.0
+        self._yield_at = 0.0
         self._closed = False
         self._loop = asyncio.get_running_loop()
 
@@ -253,7 +253,7 @@ class Consumer:
         fetcher = self._open_fetcher()
         for state in self._states(partitions):
             state.paused = True
-            if self._is_under_way(state):
+            if self._is_partly_consumed(state):
                 fetcher.state.read_again(state)  # the rest of the batch
         fetcher.changed()
 
@@ -352,7 +352,7 @@ class Consumer:
         fetcher = self._open_fetcher()
         skipped: dict[TopicPartition, int] = {}
         for tp, state in fetcher.state.partitions.items():
-            if state.ready or self._is_under_way(state):
+            if state.ready or self._is_partly_consumed(state):
                 continue  # its turn has not come
             if isinstance(state.error, (CorruptBatch, CorruptLog, UnsupportedCodec)):
                 offset = fetcher.state.skip(state)
@@ -420,7 +420,7 @@ class Consumer:
         if limit < 1 or timeout_ms < 0:
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         self._begin_call()
-        found = Gathered()
+        found = PollBuffer()
         await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
         return self._hand_out(found.records)
 
@@ -444,7 +444,7 @@ class Consumer:
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         while not self._closed:
             self._begin_call()
-            found = Gathered()
+            found = PollBuffer()
             try:
                 await self._gather(found, limit, None, only_first=True)
                 if timeout_ms:
@@ -509,7 +509,7 @@ class Consumer:
 
     # -- how records are got ------------------------------------------------------------------------------
 
-    async def _gather(self, found: Gathered, limit: int, deadline: float | None, *, only_first: bool) -> None:
+    async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
         """Add records to `found` until it holds `limit` or the deadline is over (`only_first`: it is over with the
         first). A cancelled call takes nothing: the positions go back. An error waits until what came before it was
         handed out."""
@@ -529,14 +529,14 @@ class Consumer:
         finally:
             self._found = before
 
-    def _take_back(self, found: Gathered) -> None:
+    def _take_back(self, found: PollBuffer) -> None:
         if self._fetcher is None:
             return
         for state, position in found.starts():
             self._fetcher.state.move(state, position)
         self._fetcher.changed()
 
-    def _is_under_way(self, state: PartitionState) -> bool:
+    def _is_partly_consumed(self, state: PartitionState) -> bool:
         """Has a part of a batch of this partition been handed out, and the rest not?"""
         chunk = self._chunk
         return chunk is not None and chunk.state is state and chunk.is_valid and chunk.at < len(chunk.records)
@@ -561,14 +561,14 @@ class Consumer:
     async def _decode_next(self, deadline: float | None) -> Chunk | None:
         fetcher = self._open_fetcher()
         while True:
-            if self._loop.time() >= self._breath_at:
+            if self._loop.time() >= self._yield_at:
                 await asyncio.sleep(0)
-                self._breath_at = self._loop.time() + _BREATH
+                self._yield_at = self._loop.time() + _YIELD_INTERVAL
             fetcher = self._open_fetcher()
-            self._check_turn()
+            self._raise_pending_error()
             state = fetcher.state.next_ready()
             if state is None:
-                if fetcher.upkeep.unplaced():
+                if fetcher.resolver.unplaced():
                     continue  # that is an error now
                 fetcher.pump()
                 if deadline is not None and deadline <= self._loop.time():
@@ -581,7 +581,7 @@ class Consumer:
                 if chunk is not None:
                     self._chunk = chunk
                     return chunk
-            elif state.error is not None and not fetcher.upkeep.overcome(state):
+            elif state.error is not None and not fetcher.resolver.recover(state):
                 raise state.error
 
     async def _decode(self, fetcher: Fetcher, state: PartitionState) -> Chunk | None:
@@ -621,7 +621,7 @@ class Consumer:
         state.empty = range(records[-1].offset + 1, header.next_offset)
         return Chunk(state, records, header.next_offset)
 
-    def _check_turn(self) -> None:
+    def _raise_pending_error(self) -> None:
         """Subclass hook: raise any error that must be reported before more records are returned."""
 
     # -- small help ---------------------------------------------------------------------------------------

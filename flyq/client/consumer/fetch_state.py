@@ -116,7 +116,7 @@ class PartitionState:
         return {"topic": self.tp.topic, "partition": self.tp.partition}
 
 
-class Ticket(NamedTuple):
+class FetchEntry(NamedTuple):
     """A partition of an in-flight fetch, with its generation when the fetch was sent."""
 
     state: PartitionState
@@ -125,7 +125,7 @@ class Ticket(NamedTuple):
 
 class FetchPlan(NamedTuple):
     request: FetchRequest
-    tickets: list[Ticket]
+    tickets: list[FetchEntry]
 
 
 class FetchState:
@@ -239,7 +239,7 @@ class FetchState:
         ]  # fmt: skip
         # the broker fills in order: who was served last time stands at the end next time
         request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
-        return FetchPlan(request, [Ticket(state, state.generation) for state, _ in states])
+        return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states])
 
     def started(self, broker: int, plan: FetchPlan) -> None:
         self._fetches[broker] = self._fetches.get(broker, 0) + 1
@@ -253,7 +253,7 @@ class FetchState:
             if state.generation == generation:
                 state.in_flight -= 1
 
-    def received(self, ticket: Ticket, result: FetchResult, data: memoryview, frame_size: int) -> bool:
+    def received(self, ticket: FetchEntry, result: FetchResult, data: memoryview, frame_size: int) -> bool:
         """A partition's good answer, a part of an answer of `frame_size` bytes. Batches are cut out; where that
         fails, `error` stands behind what is whole. Returns False when the answer is of no use any more."""
         state = ticket.state
@@ -314,7 +314,7 @@ class FetchState:
         state.skip_to = -1
         return size
 
-    def failed(self, ticket: Ticket, error: FlyqError, now: float) -> bool:
+    def failed(self, ticket: FetchEntry, error: FlyqError, now: float) -> bool:
         """A partition's request failed. What may pass is tried again after a while, the rest is the user's.
         Returns False when the answer is of no use any more."""
         state = ticket.state

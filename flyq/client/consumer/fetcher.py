@@ -13,9 +13,9 @@ from dataclasses import dataclass
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leader_watch import Behind, is_leadership
+from flyq.client.cluster.leader_watch import NewLeaderBackoff, is_leadership
 from flyq.client.cluster.metadata import PartitionView
-from flyq.client.consumer.fetch_state import POLICY, FetchPlan, FetchState, PartitionState, Ticket
+from flyq.client.consumer.fetch_state import POLICY, FetchEntry, FetchPlan, FetchState, PartitionState
 from flyq.client.consumer.position_resolver import PositionResolver
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (
@@ -72,23 +72,23 @@ class Fetcher:
         """Those whose leader failed, and its epoch."""
         self._opening: dict[PartitionState, int] = {}
         """Those that wait for a connection, and to which broker."""
-        self._behind = Behind()
+        self._behind = NewLeaderBackoff()
         self._told_at = -_TELL_SECONDS
         self._closed = False
-        self.upkeep = PositionResolver(cluster, self.state, self._policy, self._changed_by_upkeep)
+        self.resolver = PositionResolver(cluster, self.state, self._policy, self._changed_by_resolver)
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
 
     @property
     def topics(self) -> tuple[str, ...]:
         """Topics of which all partitions are consumed, also those added later."""
-        return self.upkeep.topics
+        return self.resolver.topics
 
     @topics.setter
     def topics(self, topics: tuple[str, ...]) -> None:
-        self.upkeep.topics = topics
+        self.resolver.topics = topics
 
-    def _changed_by_upkeep(self) -> None:
+    def _changed_by_resolver(self) -> None:
         self.pump()
         self._wake()
 
@@ -104,7 +104,7 @@ class Fetcher:
     def stop(self) -> None:
         self._closed = True
         self._cluster.on_replaced.discard(self._cluster_replaced)
-        self.upkeep.stop()
+        self.resolver.stop()
         if self._timer is not None:
             self._timer.cancel()
         self._wake()
@@ -134,7 +134,7 @@ class Fetcher:
     def changed(self) -> None:
         """The user has moved, paused or assigned: see what is to be done now."""
         if any(state.reset is not None for state in self.state.partitions.values()):
-            self.upkeep.soon()
+            self.resolver.soon()
         self.pump()
         self._wake()
 
@@ -199,7 +199,7 @@ class Fetcher:
         now = self._loop.time()
         for fetch in [f for f in self._fetches if now - f.sent_at >= self._wait_seconds + self._watch.suspect_seconds]:
             self._give_up_moved(fetch)
-        self.upkeep.soon()
+        self.resolver.soon()
         self.pump()
 
     def _give_up_moved(self, fetch: _Fetch) -> None:
@@ -240,7 +240,7 @@ class Fetcher:
         answer = connection.start_call(apis.FETCH, plan.request)
         answer.add_done_callback(functools.partial(self._answered, fetch))
 
-    def _open(self, broker: int, tickets: list[Ticket]) -> None:
+    def _open(self, broker: int, tickets: list[FetchEntry]) -> None:
         """Connect first; until then these partitions wait."""
         for ticket in tickets:
             state = ticket.state
@@ -251,7 +251,7 @@ class Fetcher:
             self._watch.lost(state.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
         self._cluster.open_soon(broker).add_done_callback(functools.partial(self._opened, broker, tickets))
 
-    def _opened(self, broker: int, tickets: list[Ticket], task: asyncio.Task[Connection]) -> None:
+    def _opened(self, broker: int, tickets: list[FetchEntry], task: asyncio.Task[Connection]) -> None:
         if self._closed:
             return
         error = None if task.cancelled() else task.exception()
@@ -318,7 +318,7 @@ class Fetcher:
                 self._seeking.pop(ticket.state, None)
                 self._watch.found(ticket.state.tp, self._leader_found)
 
-    def _refused(self, ticket: Ticket, result: FetchResult, now: float, broker: int, epoch: int) -> None:
+    def _refused(self, ticket: FetchEntry, result: FetchResult, now: float, broker: int, epoch: int) -> None:
         error = error_from_code(result.error, result.message, result.details)
         state = ticket.state
         if ticket.generation != state.generation:
@@ -326,7 +326,7 @@ class Fetcher:
         if isinstance(error, OffsetOutOfRange | LogTruncated):
             state.high_watermark = -1
         if isinstance(error, OffsetOutOfRange):
-            self.upkeep.out_of_range(state, error)
+            self.resolver.out_of_range(state, error)
         elif error.retriable:
             if isinstance(error, MetadataError):
                 self._cluster.take_hint(state.tp.topic, state.tp.partition, error)
@@ -361,6 +361,6 @@ class Fetcher:
         if soon is not None:
             state.retry_at = min(state.retry_at, now + soon)
         elif isinstance(error, UnknownTopicId) or self._leader(state.tp) is None or not is_leadership(error):
-            self.upkeep.refresh(state.tp.topic)
+            self.resolver.refresh(state.tp.topic)
         else:
             self._seek(state, broker, epoch, error)

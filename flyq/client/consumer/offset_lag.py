@@ -40,7 +40,7 @@ async def standings(
 ) -> dict[TopicPartition, OffsetLag | FlyqError]:
     """The standing of each offset, or why it cannot be told. An offset that has gone from the log counts as the
     log's start. `timeout` in seconds; `times` False leaves `waiting_ms` out."""
-    look = _Look(cluster, offsets, times)
+    look = _LagQuery(cluster, offsets, times)
     deadline = asyncio.get_running_loop().time() + timeout
     left = list(offsets)
     for _ in range(_ROUNDS):
@@ -57,7 +57,7 @@ async def standings(
     return look.found
 
 
-class _Look:
+class _LagQuery:
     """The rounds of one call: each asks for one batch of every partition that is not told yet."""
 
     def __init__(self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool) -> None:

@@ -51,7 +51,7 @@ class _Start:
         self.topic_id = state.topic_id
 
 
-class Gathered:
+class PollBuffer:
     """The records that a call has gathered, and where each partition stood before, should the call be cancelled."""
 
     __slots__ = ("_starts", "count", "records")

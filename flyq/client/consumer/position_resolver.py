@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
-from flyq.client.consumer.fetch_state import FetchState, PartitionState, Reset, Ticket
+from flyq.client.consumer.fetch_state import FetchEntry, FetchState, PartitionState, Reset
 from flyq.model.errors import (
     FlyqError,
     OffsetOutOfRange,
@@ -71,9 +71,9 @@ class PositionResolver:
             why += "; seek to a valid offset, or set auto_offset_reset"
         state.error = OffsetOutOfRange(f"{state.tp}: {why}", error.details)
         if state.position == state.fetch_from:
-            self.overcome(state)
+            self.recover(state)
 
-    def overcome(self, state: PartitionState) -> bool:
+    def recover(self, state: PartitionState) -> bool:
         """The user has come to the partition's error. Does `auto_offset_reset` say how to go on?"""
         if self._policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
@@ -162,7 +162,9 @@ class PositionResolver:
 
     async def _look_up(self) -> bool:
         """Ask for the positions that are to be reset. True = some are still open."""
-        asked = [Ticket(state, state.generation) for state in self.state.partitions.values() if state.reset is not None]
+        asked = [
+            FetchEntry(state, state.generation) for state in self.state.partitions.values() if state.reset is not None
+        ]
         at = {state.tp: state.reset.at for state, _ in asked if state.reset is not None}
         if not asked:
             return False

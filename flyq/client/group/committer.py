@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
-from flyq.client.group.membership import Stamp
+from flyq.client.group.membership import CommitIdentity
 from flyq.client.group.offsets import as_partition, send_commit
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import (
@@ -35,7 +35,12 @@ class Committer:
     """`stamp` says who commits, and which of these partitions are still his; `is_member`: else it compares and sets."""
 
     def __init__(
-        self, cluster: Cluster, group: bytes, stamp: Callable[[Mapping[PartitionKey, int]], Stamp], *, is_member: bool
+        self,
+        cluster: Cluster,
+        group: bytes,
+        stamp: Callable[[Mapping[PartitionKey, int]], CommitIdentity],
+        *,
+        is_member: bool,
     ) -> None:
         self._cluster = cluster
         self._group = group
@@ -95,7 +100,7 @@ class Committer:
     async def _send(self, batch: Wanted) -> Outcome:
         stamp = self._stamp({holding.key: holding.serial for holding in batch})
         mine = {h: offset for h, offset in batch.items() if h.key in stamp.held and not h.gone}
-        outcome: Outcome = {h: _too_late(h, "no longer assigned to this consumer") for h in batch if h not in mine}
+        outcome: Outcome = {h: _commit_failed(h, "no longer assigned to this consumer") for h in batch if h not in mine}
         if not mine:
             return outcome
         deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
@@ -103,10 +108,10 @@ class Committer:
         if refused := {h: offset for h, offset in mine.items() if isinstance(results[h.key], OffsetConflict)}:
             results |= await self._past_own(stamp, refused, deadline)
         for holding, offset in mine.items():
-            outcome[holding] = _judged(holding, offset, results[holding.key])
+            outcome[holding] = _commit_error(holding, offset, results[holding.key])
         return outcome
 
-    async def _past_own(self, stamp: Stamp, wanted: Wanted, deadline: float) -> Results:
+    async def _past_own(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:
         """A conflict may be one with an earlier commit of this consumer, whose answer was lost. Under its first number
         whatever it has committed counts as done, and is named (O1): that is replaced. What somebody else has committed
         is a conflict again."""
@@ -118,17 +123,17 @@ class Committer:
                 own[holding] = offset
         return results | await self._ask(stamp, own, deadline) if own else results
 
-    async def _ask(self, stamp: Stamp, wanted: Wanted, deadline: float) -> Results:
+    async def _ask(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:
         parts = [as_partition(h.key, offset, None if self._is_member else h.index) for h, offset in wanted.items()]
         request = OffsetCommitRequest(self._group, stamp.member, stamp.epoch, stamp.seq, parts)
         return await send_commit(self._cluster, request, deadline)
 
 
-def _judged(
+def _commit_error(
     holding: AssignedPartition, offset: OffsetAndMetadata, result: OffsetCommitResult | FlyqError
 ) -> FlyqError | None:
     if isinstance(result, _GONE):
-        return _too_late(holding, result.message)
+        return _commit_failed(holding, result.message)
     if isinstance(result, OffsetConflict):
         return OffsetConflict(
             f"{holding.tp}: another consumer committed an offset for this group; call committed() before committing "
@@ -142,7 +147,7 @@ def _judged(
     return None
 
 
-def _too_late(holding: AssignedPartition, why: str) -> CommitFailed:
+def _commit_failed(holding: AssignedPartition, why: str) -> CommitFailed:
     return CommitFailed(
         f"{holding.tp} cannot be committed: {why.rstrip('.')}. Uncommitted records will be redelivered. Check whether "
         "processing exceeded max_poll_interval_ms or the process was paused for longer than the session timeout."

@@ -15,7 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.fetch_state import Reset
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.consumer.pending_records import Chunk, Gathered
+from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.offsets import (
@@ -342,9 +342,9 @@ class GroupConsumer(Consumer):
 
     async def _poll(self, limit: int) -> dict[AssignedPartition, list[ConsumerRecord]]:
         """For `run`: records that are nobody's yet."""
-        found = Gathered()
+        found = PollBuffer()
         await self._gather(found, limit, None, only_first=True)
-        return self._still_mine(found.records)
+        return self._still_assigned(found.records)
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
         """Iterate over records until closed. Each record counts as processed when the next is requested."""
@@ -386,20 +386,20 @@ class GroupConsumer(Consumer):
         if self._life.conflict is not None:
             self._life.check()
 
-    async def _gather(self, found: Gathered, limit: int, deadline: float | None, *, only_first: bool) -> None:
+    async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
         await super()._gather(found, limit, deadline, only_first=only_first)
         if self._fetcher is not None:  # a deleted topic's offsets must not be committed for its successor
             found.drop_stale(self._fetcher.state.partitions)
 
     def _hand_out(self, found: _Records) -> _Records:
         kept: _Records = {}
-        for holding, records in self._still_mine(found).items():
+        for holding, records in self._still_assigned(found).items():
             assert holding.tp is not None
             self._in_hand(holding, records[0].offset, records[-1])
             kept[holding.tp] = records
         return kept
 
-    def _still_mine(self, found: _Records) -> dict[AssignedPartition, list[ConsumerRecord]]:
+    def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[ConsumerRecord]]:
         """What may be handed out at this moment (O3): a call may have waited since it took them. The others are read
         again, should their partitions stay here."""
         kept: dict[AssignedPartition, list[ConsumerRecord]] = {}
@@ -442,7 +442,7 @@ class GroupConsumer(Consumer):
             if membership is not None:
                 membership.is_busy()
 
-    def _check_turn(self) -> None:
+    def _raise_pending_error(self) -> None:
         if not self._found.count:  # else the next call tells it: what was gathered comes first
             self._life.check()
 

@@ -21,19 +21,19 @@ Serials: TypeAlias = Mapping[PartitionKey, int]
 """Partitions, and under which adoption."""
 
 
-class Given(NamedTuple):
+class PartitionsAssigned(NamedTuple):
     """These are the consumer's from now on; read their committed offsets first (O2)."""
 
     partitions: Serials
 
 
-class Asked(NamedTuple):
+class PartitionsRevoked(NamedTuple):
     """The coordinator revoked these partitions: finish, commit, then call `released`."""
 
     partitions: Serials
 
 
-class Taken(NamedTuple):
+class PartitionsLost(NamedTuple):
     """These partitions may already belong to another member."""
 
     partitions: Serials
@@ -44,11 +44,11 @@ class Joined(NamedTuple):
     member: bytes
 
 
-class Trouble(NamedTuple):
-    """The group does not answer, or does not take the member; it goes on trying. `for_good`: trying cannot help."""
+class HeartbeatFailed(NamedTuple):
+    """The group does not answer, or does not take the member; it goes on trying. `fatal`: trying cannot help."""
 
     error: FlyqError
-    for_good: bool = False
+    fatal: bool = False
 
 
 class Left(NamedTuple):
@@ -62,10 +62,10 @@ class Progress(NamedTuple):
     progress: int
 
 
-Event: TypeAlias = Progress | Given | Asked | Taken | Joined | Trouble | Left
+Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | PartitionsLost | Joined | HeartbeatFailed | Left
 
 
-class Stamp(NamedTuple):
+class CommitIdentity(NamedTuple):
     """What a commit says of who makes it (O1); `held`: the partitions that it may name."""
 
     member: bytes
@@ -130,13 +130,13 @@ class Membership:
 
     # -- for the user's loop ---------------------------------------------------------------------------------
 
-    def stamp(self, wanted: Serials) -> Stamp:
+    def stamp(self, wanted: Serials) -> CommitIdentity:
         """Of a new commit of these. A retry keeps it."""
         with self._lock:
             held = frozenset(key for key, serial in wanted.items() if self._serials.get(key) == serial)
             if not held:
-                return Stamp(self._member.member_id, 0, 0, held)
-            return Stamp(*self._member.commit_stamp(), held)
+                return CommitIdentity(self._member.member_id, 0, 0, held)
+            return CommitIdentity(*self._member.commit_stamp(), held)
 
     def released(self, partitions: Serials) -> None:
         """Nothing of these is under way any more."""
@@ -204,15 +204,15 @@ class Membership:
     def troubled(self, error: FlyqError) -> None:
         """Nobody coordinates the group now, or no broker says who does. Without a right to the group none ever will."""
         with self._lock:
-            for_good = isinstance(error, NotAuthorized)
-            self._act([Trouble(error, for_good=True)] if for_good else self._troubles(error))
+            fatal = isinstance(error, NotAuthorized)
+            self._act([HeartbeatFailed(error, fatal=True)] if fatal else self._troubles(error))
 
     def _troubles(self, error: FlyqError) -> list[Event]:
         """Told once of each kind, until the group answers again."""
         if self._trouble is type(error):
             return []
         self._trouble = type(error)
-        return [Trouble(error)]
+        return [HeartbeatFailed(error)]
 
     def coordinator_is(self, leader_epoch: int) -> None:
         with self._lock:
@@ -237,14 +237,16 @@ class Membership:
         for out in self._member.take():
             if isinstance(out, Adopted):
                 given = {key: self._adopt(key) for key in out.partitions}
-                news.append(Given(given))
+                news.append(PartitionsAssigned(given))
             elif isinstance(out, Revoked):
-                news.append(Asked({key: self._serials[key] for key in out.partitions if key in self._serials}))
+                news.append(
+                    PartitionsRevoked({key: self._serials[key] for key in out.partitions if key in self._serials})
+                )
             elif isinstance(out, Lost):
                 taken = {key: self._serials.pop(key) for key in out.partitions if key in self._serials}
-                news.append(Taken(taken, out.reason))
+                news.append(PartitionsLost(taken, out.reason))
             elif isinstance(out, Refused):
-                news.append(Trouble(out.error, for_good=True))
+                news.append(HeartbeatFailed(out.error, fatal=True))
             else:
                 requests.append(out)
         if self._member.state is State.MEMBER and self._joined != self._member.member_id:

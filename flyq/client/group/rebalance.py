@@ -20,7 +20,17 @@ from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.member import PartitionKey
-from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Progress, Taken, Trouble
+from flyq.client.group.membership import (
+    Event,
+    HeartbeatFailed,
+    Joined,
+    Left,
+    Membership,
+    PartitionsAssigned,
+    PartitionsLost,
+    PartitionsRevoked,
+    Progress,
+)
 from flyq.client.group.offsets import fetch_committed, set_position, store_start_offsets
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import FlyqError
@@ -117,20 +127,20 @@ class Rebalance:
     def heard(self, events: list[Event]) -> None:
         """What the membership tells, in order."""
         for event in events:
-            if isinstance(event, Given):
+            if isinstance(event, PartitionsAssigned):
                 self._given(event)
-            elif isinstance(event, Asked):
+            elif isinstance(event, PartitionsRevoked):
                 self._asked(self._holdings.matching(event.partitions))
-            elif isinstance(event, Taken):
+            elif isinstance(event, PartitionsLost):
                 self._taken(self._holdings.matching(event.partitions), event.reason)
             elif isinstance(event, Progress):
                 self._progressed(event)
             elif isinstance(event, Joined):
                 self.joined, self.refused = True, None
                 self._emit("group_joined", f"joined as {event.member.hex()}", member=event.member.hex())
-            elif isinstance(event, Trouble):
+            elif isinstance(event, HeartbeatFailed):
                 self._troubled = True
-                if event.for_good:
+                if event.fatal:
                     self.refused = event.error
                 self._emit("group_trouble", event.error.message, error=type(event.error).__name__)
             elif isinstance(event, Left):
@@ -174,7 +184,7 @@ class Rebalance:
 
     # -- given -----------------------------------------------------------------------------------------------
 
-    def _given(self, event: Given) -> None:
+    def _given(self, event: PartitionsAssigned) -> None:
         new = [AssignedPartition(key, serial) for key, serial in sorted(event.partitions.items())]
         for holding in new:
             self._holdings.add(holding)

@@ -16,7 +16,7 @@ from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.member import GroupMember, PartitionKey
-from flyq.client.group.membership import Event, Membership, Stamp
+from flyq.client.group.membership import CommitIdentity, Event, Membership
 from flyq.client.group.offsets import fetch_committed, set_position, store_log_ends
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
@@ -44,13 +44,13 @@ class GroupSession:
         listener: Any,
     ) -> None:
         self.holdings = AssignmentState()
-        fetcher.upkeep.on_recreated = self.holdings.recreated
+        fetcher.resolver.on_recreated = self.holdings.recreated
         self.membership: Membership | None = None
         self.rebalance: Rebalance | None = None
         self.conflict: FlyqError | None = None
         """What the next call raises."""
         self.commits_itself = group.enable_auto_commit
-        fetcher.upkeep.resumes_at_log_start = not group.explicit_reset
+        fetcher.resolver.resumes_at_log_start = not group.explicit_reset
         # An explicit "latest" without automatic commits asks for the end of the log on every start.
         self.stores_start = settings.auto_offset_reset == "latest" and (
             group.enable_auto_commit or not group.explicit_reset
@@ -97,7 +97,7 @@ class GroupSession:
         self.rebalance.subscribed(views)
         self.rebalance.stores_start = self.stores_start
         self.rebalance.start_times = self._start_times
-        self._fetcher.upkeep.pinned = True
+        self._fetcher.resolver.pinned = True
         self._heartbeats.add(membership)
         self.start_committing()
         while not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
@@ -173,9 +173,9 @@ class GroupSession:
         self._fetcher.changed()
         self.start_committing()
 
-    def _stamp_alone(self, wanted: Mapping[PartitionKey, int]) -> Stamp:
+    def _stamp_alone(self, wanted: Mapping[PartitionKey, int]) -> CommitIdentity:
         self._alone_seq += 1
-        return Stamp(self._alone, 0, self._alone_seq, frozenset(wanted))
+        return CommitIdentity(self._alone, 0, self._alone_seq, frozenset(wanted))
 
     def now(self) -> float:
         """Seconds of the clock that memberships count by."""
@@ -223,9 +223,9 @@ class GroupSession:
 
     def start_committing(self) -> None:
         if self._timer is None and self.commits_itself:
-            self._timer = self._cluster.spawn(self._commit_now_and_then(), "flyq-auto-commit")
+            self._timer = self._cluster.spawn(self._auto_commit_loop(), "flyq-auto-commit")
 
-    async def _commit_now_and_then(self) -> None:
+    async def _auto_commit_loop(self) -> None:
         while True:
             await asyncio.sleep(self._group.auto_commit_interval_ms / 1000)
             try:

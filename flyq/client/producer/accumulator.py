@@ -443,7 +443,7 @@ class Accumulator:
         sequencer = self.sequencer
         return sequencer is not None and sequencer.wanted and any(map(sequencer.blocked, self._active))
 
-    def hasten(self, now: float) -> list[Batch]:
+    def skip_linger(self, now: float) -> list[Batch]:
         """Make all that waits ready (a flush). Returns what is not done."""
         for queue in self._active:
             for batch in queue.batches:

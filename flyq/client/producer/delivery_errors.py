@@ -22,7 +22,7 @@ def may_be_written(error: FlyqError) -> bool:
     )
 
 
-def warn_of_copies(events: Notifier, queue: PartitionQueue) -> None:
+def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
     """The request under way was acknowledged, without numbers: earlier attempts may have been written too."""
     doubtful = [batch for batch in queue.in_flight if batch.unknown]
     if doubtful:

@@ -10,7 +10,7 @@ from asyncio import get_running_loop
 from collections.abc import Callable, Iterator, Sequence
 
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leader_watch import Behind, LeaderWatch, is_leadership
+from flyq.client.cluster.leader_watch import LeaderWatch, NewLeaderBackoff, is_leadership
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
@@ -50,26 +50,26 @@ class Outstanding:
 
 
 class Failover:
-    """Of one producer. `report` is told of batches that failed for good, `go_on` is called when leaders were found."""
+    """Of one producer. `report` is told of batches that failed for good, `resume` is called when leaders were found."""
 
     def __init__(
         self,
         watch: LeaderWatch,
         machine: Accumulator,
         report: Callable[[list[Batch]], None],
-        go_on: Callable[[], None],
+        resume: Callable[[], None],
     ) -> None:
         self.requests: dict[Outstanding, None] = {}
         self._watch = watch
         self._machine = machine
         self._report = report
-        self._go_on = go_on
+        self._resume = resume
         self._loop = get_running_loop()
         self._seeking: dict[PartitionQueue, int] = {}
         """Those whose leader failed, and its epoch."""
         self._opening: dict[PartitionQueue, tuple[int, int]] = {}
         """Those that wait for a connection: to which broker, and its epoch."""
-        self._behind = Behind()
+        self._behind = NewLeaderBackoff()
         self._stopped = False
 
     def stop(self) -> None:
@@ -147,7 +147,7 @@ class Failover:
         now = self._loop.time()
         for request in [r for r in self.requests if now - r.sent_at >= self._watch.suspect_seconds]:
             self._give_up_moved(request, now)
-        self._go_on()
+        self._resume()
 
     def _give_up_moved(self, request: Outstanding, now: float) -> None:
         """Send what another broker leads by now there, whatever becomes of the request at the old one."""

@@ -41,7 +41,7 @@ from flyq.records.message import Headers, Message
 _BULK_CHUNK = 10_000
 """Records that `send_many` appends before it looks at the buffer again."""
 
-_BREATH = 0.001
+_YIELD_INTERVAL = 0.001
 """Seconds after which `send` lets the loop run once, even if there is room."""
 
 _REFUSALS = (RecordTooLarge, UsageError)
@@ -81,8 +81,8 @@ class Producer:
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._closing = False
         self._end: asyncio.Task[None] | None = None
-        self._breath = CooperativeYield()
-        self._breath_at = 0.0
+        self._yield = CooperativeYield()
+        self._yield_at = 0.0
 
     async def __aenter__(self) -> Producer:
         return self
@@ -207,8 +207,8 @@ class Producer:
             UsageError: The partition does not exist.
             ClientClosed: The producer is closed.
         """
-        if self._breath.owed:
-            await self._breath.pay()
+        if self._yield.deferred:
+            await self._yield.deliver_cancellation()
         if self._waiting:
             await self.room(record_size(key, value, headers) + EMPTY_SIZE)
         rechecked = False
@@ -226,10 +226,10 @@ class Producer:
                 rechecked = True
                 await self._recheck(topic)
         now = self._time()
-        if self._sender.due <= now or self._breath_at <= now:
+        if self._sender.due <= now or self._yield_at <= now:
             # calls that never wait would keep the loop from sending what they bring, and from everything else
-            self._breath_at = now + _BREATH
-            await self._breath.take()
+            self._yield_at = now + _YIELD_INTERVAL
+            await self._yield.take()
         return delivery
 
     async def send_and_wait(
@@ -483,10 +483,10 @@ class Producer:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 lookups = self._unrouted.lookups()
                 while lookups:  # a slow lookup must not hold back the records of other topics
-                    self._machine.hasten(self._time())
+                    self._machine.skip_linger(self._time())
                     self._sender.pump_if_due()
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
-                batches = self._machine.hasten(self._time())
+                batches = self._machine.skip_linger(self._time())
                 self._sender.pump_if_due()
                 await wait_all(dict.fromkeys(batches))
         except TimeoutError:

@@ -11,7 +11,7 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.metadata import PartitionView
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
-from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_copies
+from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_duplicates
 from flyq.client.producer.failover import Failover, Outstanding
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
@@ -52,7 +52,7 @@ class InFlightRequests:
         hold(queues)
         self.waiting.extend(queues)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Release the held queues: a request completed or a leader changed."""
         for queue in self.waiting:
             queue.retry_at = 0.0
@@ -82,8 +82,8 @@ class Sender:
         self._on_done = on_done
         sequencer = machine.sequencer
         self._identity = IdentitySource(cluster, sequencer, self._identified) if sequencer is not None else None
-        self._failover = Failover(cluster.watch, machine, self._report, self._go_on)
-        self._roads: dict[int, InFlightRequests] = {}
+        self._failover = Failover(cluster.watch, machine, self._report, self._resume)
+        self._requests_by_broker: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.Handle | None = None
@@ -153,7 +153,7 @@ class Sender:
         deadline = min((min(r.deadline, r.suspect_at) for r in self._requests), default=_NEVER)
         self.arm(min(self._machine.wake_at, deadline))
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """There are newer leaders."""
         self._let_go()
         self._on_done()
@@ -161,8 +161,8 @@ class Sender:
 
     def _let_go(self) -> None:
         """What waits behind requests that may never be answered looks for its way again."""
-        for road in self._roads.values():
-            road.go_on()
+        for broker_requests in self._requests_by_broker.values():
+            broker_requests.resume()
 
     def _identified(self, error: FlyqError | None) -> None:
         """There is an identity to number batches with, or none to be had."""
@@ -232,17 +232,22 @@ class Sender:
             for queue in queues:
                 queue.retry_at = connection.throttled_until
             return
-        road = self._roads.setdefault(broker_id, InFlightRequests())
+        broker_requests = self._requests_by_broker.setdefault(broker_id, InFlightRequests())
         at = 0
         while at < len(queues):
-            if road.in_flight >= self._max_in_flight:
-                road.wait(queues[at:])
+            if broker_requests.in_flight >= self._max_in_flight:
+                broker_requests.wait(queues[at:])
                 self._failover.crowded(queues[at:], broker_id)
                 return
-            at = self._send_one(road, connection, queues, at, now)
+            at = self._send_one(broker_requests, connection, queues, at, now)
 
     def _send_one(
-        self, road: InFlightRequests, connection: Connection, queues: list[PartitionQueue], at: int, now: float
+        self,
+        broker_requests: InFlightRequests,
+        connection: Connection,
+        queues: list[PartitionQueue],
+        at: int,
+        now: float,
     ) -> int:
         """One request with as many queues from `at` on as fit. Returns the first that is left."""
         room = min(self._max_request, connection.hello.max_payload)
@@ -279,21 +284,21 @@ class Sender:
             suspect_at = now + self._cluster.watch.suspect_seconds
             deadline = now + self._timeout_ms / 1000 + _GRACE
             request = Outstanding(connection, taken, epochs, now, suspect_at, deadline)
-            self._start(road, request, ProduceRequest(partitions, self._acks, self._timeout_ms), payload)
+            self._start(broker_requests, request, ProduceRequest(partitions, self._acks, self._timeout_ms), payload)
         return at
 
     def _start(
-        self, road: InFlightRequests, request: Outstanding, message: ProduceRequest, payload: list[Buffer]
+        self, broker_requests: InFlightRequests, request: Outstanding, message: ProduceRequest, payload: list[Buffer]
     ) -> None:
         connection = request.connection
         answer = connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0)
-        road.in_flight += 1
+        broker_requests.in_flight += 1
         if self._acks == 0:
             drained = self._cluster.spawn(connection.drain(), "flyq-drain")
-            drained.add_done_callback(functools.partial(self._sent, road, request))
+            drained.add_done_callback(functools.partial(self._sent, broker_requests, request))
             return
         self._requests[request] = None
-        answer.add_done_callback(functools.partial(self._answered, road, request))
+        answer.add_done_callback(functools.partial(self._answered, broker_requests, request))
 
     def _open(self, broker_id: int, queues: list[PartitionQueue]) -> None:
         """Connect first. The queues come back when that has succeeded or failed."""
@@ -316,7 +321,7 @@ class Sender:
 
     # -- answers ------------------------------------------------------------------------------------------
 
-    def _sent(self, road: InFlightRequests, request: Outstanding, task: asyncio.Task[None]) -> None:
+    def _sent(self, broker_requests: InFlightRequests, request: Outstanding, task: asyncio.Task[None]) -> None:
         """acks=0: the socket has taken it all, or is gone."""
         error = ClientClosed() if task.cancelled() else task.exception()
         for _, queue, _ in request.waiting():
@@ -326,10 +331,13 @@ class Sender:
                 final = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
                 self._report(self._machine.failed(queue, final, unknown=True, now=now, retry=False))
-        self._after(road)
+        self._after(broker_requests)
 
     def _answered(
-        self, road: InFlightRequests, request: Outstanding, answer: asyncio.Future[tuple[Message, memoryview]]
+        self,
+        broker_requests: InFlightRequests,
+        request: Outstanding,
+        answer: asyncio.Future[tuple[Message, memoryview]],
     ) -> None:
         self._requests.pop(request, None)
         error = ConnectionLost("the request was cancelled") if answer.cancelled() else answer.exception()
@@ -341,7 +349,7 @@ class Sender:
                 error = ConnectionLost("the produce response does not match the request")
         if error is not None:
             self._take_failure(request, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
-        self._after(road)
+        self._after(broker_requests)
 
     def _take_results(self, request: Outstanding, response: ProduceResponse) -> None:
         now = self._loop.time()
@@ -350,7 +358,7 @@ class Sender:
             if not result.error:
                 self._failover.found(queue)
                 if self._identity is None:
-                    warn_of_copies(self._cluster.events, queue)
+                    warn_of_duplicates(self._cluster.events, queue)
                 self._machine.succeeded(queue, result.base_offset, result.offsets)
                 continue
             error = error_from_code(result.error, result.message, result.details)
@@ -368,9 +376,9 @@ class Sender:
             self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.seek(queue, request.broker, epoch, error)
 
-    def _after(self, road: InFlightRequests) -> None:
-        road.in_flight -= 1
-        road.go_on()
+    def _after(self, broker_requests: InFlightRequests) -> None:
+        broker_requests.in_flight -= 1
+        broker_requests.resume()
         if not self._stopped:
             self._on_done()
             self._pump()

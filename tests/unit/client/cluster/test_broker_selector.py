@@ -64,7 +64,7 @@ def test_addresses_that_are_known_are_not_tried_twice(roads: BrokerSelector) -> 
 
 
 def test_patience_is_a_part_of_the_timeout() -> None:
-    assert BrokerSelector(Random(1), 0.4).patience == 0.1
+    assert BrokerSelector(Random(1), 0.4).hedge_delay == 0.1
 
 
 @given(st.lists(st.tuples(st.sampled_from("aq"), st.integers(1, 5)), max_size=30), st.sets(st.integers(1, 5)))

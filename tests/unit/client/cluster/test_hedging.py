@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from flyq.client.cluster.hedging import AllFailed, first_of
+from flyq.client.cluster.hedging import AllFailed, hedge
 from flyq.model.errors import BrokerUnreachable
 
 
@@ -45,43 +45,43 @@ class Ways:
     [("ok", 0, [0], []), ("fok", 1, [0, 1], []), ("sok", 1, [0, 1], [0]), ("sffo", 3, [0, 1, 2, 3], [0])],
 )
 async def test_the_first_that_succeeds_counts(kinds: str, found: int, begun: list[int], cancelled: list[int]) -> None:
-    ways = Ways(kinds.replace("k", ""))
-    assert await first_of(ways.all, 0.01) == found
-    assert (ways.begun, ways.cancelled) == (begun, cancelled)
+    attempts = Ways(kinds.replace("k", ""))
+    assert await hedge(attempts.all, 0.01) == found
+    assert (attempts.begun, attempts.cancelled) == (begun, cancelled)
 
 
 async def test_a_way_that_is_slow_may_still_win() -> None:
-    ways = Ways("fs")
+    attempts = Ways("fs")
 
     async def slow() -> int:
         await asyncio.sleep(0.05)
         return 9
 
-    assert await first_of([slow, *ways.all], 0.01) == 9
-    assert ways.begun == [0, 1] and ways.cancelled == [1]
+    assert await hedge([slow, *attempts.all], 0.01) == 9
+    assert attempts.begun == [0, 1] and attempts.cancelled == [1]
 
 
 async def test_all_failed_names_each() -> None:
     with pytest.raises(AllFailed) as caught:
-        await first_of(Ways("ff").all, 1)
+        await hedge(Ways("ff").all, 1)
     assert [error.message for error in caught.value.errors] == ["way 0", "way 1"]
     with pytest.raises(AllFailed):
-        await first_of([], 1)
+        await hedge([], 1)
 
 
 async def test_a_bug_is_no_failure_of_a_way() -> None:
-    ways = Ways("sb")
+    attempts = Ways("sb")
     with pytest.raises(ZeroDivisionError):
-        await first_of(ways.all, 0.01)
-    assert ways.cancelled == [0]
+        await hedge(attempts.all, 0.01)
+    assert attempts.cancelled == [0]
 
 
 async def test_who_gives_up_leaves_nothing_running() -> None:
-    ways = Ways("ss")
-    task = asyncio.create_task(first_of(ways.all, 0.01))
+    attempts = Ways("ss")
+    task = asyncio.create_task(hedge(attempts.all, 0.01))
     async with asyncio.timeout(5):
-        await ways.all_begun.wait()
+        await attempts.all_begun.wait()
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    assert sorted(ways.cancelled) == [0, 1]
+    assert sorted(attempts.cancelled) == [0, 1]

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flyq.client.cluster.leader_watch import Behind, LeaderWatch, is_leadership
+from flyq.client.cluster.leader_watch import LeaderWatch, NewLeaderBackoff, is_leadership
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.client.retry import Backoff
 from flyq.model import errors as e
@@ -119,7 +119,7 @@ def test_errors_that_it_does_not(error: type[e.FlyqError]) -> None:
 
 def test_a_broker_that_is_behind_is_tried_again_soon() -> None:
     """The next leader may hear of it after everybody else."""
-    behind = Behind()
+    behind = NewLeaderBackoff()
     stale = e.NotLeader(details={"leader": 1, "leader_epoch": 4})
     delays = [behind.delay("q", stale, 5) for _ in range(20)]
     assert delays[:3] == [0.005, 0.01, 0.02] and max(d for d in delays if d is not None) < 3

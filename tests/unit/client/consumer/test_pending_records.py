@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from flyq.client.consumer.fetch_state import FetchState, PartitionState
-from flyq.client.consumer.pending_records import Chunk, Gathered
+from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Backoff
 from flyq.client.settings import ConsumerSettings
@@ -53,7 +53,7 @@ def test_a_chunk_is_valid_until_its_partition_goes_elsewhere_or_reads_again() ->
 
 def test_what_was_gathered_goes_back_to_before_the_call() -> None:
     fetch, state = machine()
-    found = Gathered()
+    found = PollBuffer()
     found.add(chunk(state, 3, 5, end=7), 9)
     found.add(chunk(state, 7, 8, end=9), 1)
     assert (found.count, [r.offset for r in found.records[A]], state.position) == (3, [3, 5, 7], 8)
@@ -64,7 +64,7 @@ def test_what_was_gathered_goes_back_to_before_the_call() -> None:
 
 def test_a_move_since_is_not_undone() -> None:
     fetch, state = machine()
-    found = Gathered()
+    found = PollBuffer()
     found.add(chunk(state, 3, end=4), 9)
     fetch.move(state, 4)
     assert list(found.starts()) == []
@@ -74,7 +74,7 @@ def test_a_move_since_is_not_undone() -> None:
 
 def test_a_partition_assigned_anew_is_another_one() -> None:
     fetch, state = machine()
-    found = Gathered()
+    found = PollBuffer()
     found.add(chunk(state, 3, end=4), 9)
     fetch.assign([], None)
     fetch.assign([(A, 9)], None)
@@ -87,7 +87,7 @@ def test_a_partition_assigned_anew_is_another_one() -> None:
 
 def test_what_was_gathered_before_the_user_went_elsewhere_is_dropped() -> None:
     fetch, state = machine()
-    found = Gathered()
+    found = PollBuffer()
     found.add(chunk(state, 3, 5, end=7), 9)
     fetch.move(state, 4)
     found.drop(A)

@@ -6,7 +6,16 @@ from itertools import count
 from typing import Any
 
 from flyq.client.group.member import Find, GroupMember, Send
-from flyq.client.group.membership import Asked, Event, Given, Joined, Left, Membership, Taken, Trouble
+from flyq.client.group.membership import (
+    Event,
+    HeartbeatFailed,
+    Joined,
+    Left,
+    Membership,
+    PartitionsAssigned,
+    PartitionsLost,
+    PartitionsRevoked,
+)
 from flyq.model.errors import GroupFull, NotAvailable, RequestTimedOut, UnknownMember
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
@@ -51,18 +60,18 @@ class Bench:
     def join(self, *assigned: Any) -> dict[Any, int]:
         self.answer(self.sent(), 5)
         [given] = self.answer(self.sent(), 6, *assigned)
-        assert isinstance(given, Given)
+        assert isinstance(given, PartitionsAssigned)
         return dict(given.partitions)
 
 
 def test_given_asked_released() -> None:
     bench = Bench()
     assert bench.answer(bench.sent(), 5) == [Joined(b"m1")]
-    assert bench.answer(bench.sent(), 6, A, B) == [Given({A: 1, B: 2})]
+    assert bench.answer(bench.sent(), 6, A, B) == [PartitionsAssigned({A: 1, B: 2})]
     m = bench.membership
     assert m.may_hand_out(A, 1)
     assert not m.may_hand_out(A, 2)
-    assert bench.answer(bench.sent(), 6, B) == [Asked({A: 1})]
+    assert bench.answer(bench.sent(), 6, B) == [PartitionsRevoked({A: 1})]
     assert not m.may_hand_out(A, 1)
     assert m.may_finish(A, 1)
     assert m.stamp({A: 1}).held == {A}, "what is done may be committed until the release"
@@ -82,10 +91,10 @@ def test_an_earlier_adoption_is_not_the_present_one() -> None:
     first = bench.join(A)
     assert first == {A: 1}
     [taken] = bench.answer(bench.sent(3.1), 0, error=UnknownMember())
-    assert isinstance(taken, Taken)
+    assert isinstance(taken, PartitionsLost)
     assert taken.partitions == {A: 1}
     assert bench.answer(bench.sent(), 8) == [Joined(b"m2")]
-    assert bench.answer(bench.sent(), 9, A) == [Given({A: 2})]
+    assert bench.answer(bench.sent(), 9, A) == [PartitionsAssigned({A: 2})]
     m = bench.membership
     assert not m.may_hand_out(A, 1)
     assert m.stamp({A: 1}) == (b"m2", 0, 0, frozenset())
@@ -104,7 +113,7 @@ def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
     assert bench.answer(bench.sent(3.1), 6, A) == []
     bench.step(2.0)
     [taken] = bench.heard()
-    assert isinstance(taken, Taken)
+    assert isinstance(taken, PartitionsLost)
     assert "max_poll" in taken.reason
     assert bench.step(60) == [], "nothing, until the user calls"
     kicks = bench.kicks
@@ -121,7 +130,7 @@ def test_a_handler_that_began_long_ago_counts_from_then() -> None:
     bench.answer(bench.sent(3.1), 6, A)
     bench.membership.is_busy(began)
     bench.step(2.0)
-    assert [type(event) for event in bench.heard()] == [Taken]
+    assert [type(event) for event in bench.heard()] == [PartitionsLost]
 
 
 def test_troubles_are_told_once() -> None:
@@ -130,15 +139,15 @@ def test_troubles_are_told_once() -> None:
     for error in (RequestTimedOut(), RequestTimedOut()):
         assert [type(out) for out in bench.membership.failed(request, error)] == [Find]
     bench.membership.troubled(NotAvailable())
-    assert [type(event.error) for event in bench.heard() if isinstance(event, Trouble)] == [
+    assert [type(event.error) for event in bench.heard() if isinstance(event, HeartbeatFailed)] == [
         RequestTimedOut, NotAvailable,
     ]  # fmt: skip
     bench.answer(request, 5)
     bench.membership.troubled(NotAvailable())
     assert len(bench.heard()) == 1
     [refused] = bench.answer(bench.sent(5.0), 0, error=GroupFull())
-    assert isinstance(refused, Trouble)
-    assert refused.for_good
+    assert isinstance(refused, HeartbeatFailed)
+    assert refused.fatal
 
 
 def test_leaving() -> None:

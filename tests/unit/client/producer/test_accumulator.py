@@ -347,12 +347,12 @@ def test_everything_of_a_record_arrives() -> None:
     assert (two.key, two.value, list(two.headers), two.timestamp) == (None, None, [], 44)
 
 
-def test_hasten_makes_all_ready() -> None:
+def test_skip_linger_makes_all_ready() -> None:
     acc = machine(linger=9.0)
     t = topic(acc, 2)
     one, two = put(acc, t, b"a"), put(acc, t, b"b", partition=1)
     assert acc.ready(0.5) == []
-    assert acc.hasten(0.5) == [one, two]
+    assert acc.skip_linger(0.5) == [one, two]
     assert len(acc.ready(0.5)) == 2 and acc.wake_at == 0.5
 
 
