@@ -66,7 +66,7 @@ def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:
 
 
 def test_every_setting_of_a_group_stands_where_clients_look() -> None:
-    text = (ROOT / "docs" / "guides" / "client.md").read_text()
+    text = (ROOT / "docs" / "guides" / "groups.md").read_text()
     assert [key for key in GROUP_CONFIG_KEYS if f"| `{key}` |" not in text] == []
 
 
