@@ -15,9 +15,10 @@ from flyq.client.group.membership import (
     PartitionsAssigned,
     PartitionsLost,
     PartitionsRevoked,
+    Progress,
 )
 from flyq.model.errors import GroupFull, NotAvailable, RequestTimedOut, UnknownMember
-from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import ASSIGNED, GroupHeartbeatRequest, GroupHeartbeatResponse
 
 A, B = (4, 0), (4, 1)
 
@@ -66,7 +67,7 @@ class Bench:
 
 def test_given_asked_released() -> None:
     bench = Bench()
-    assert bench.answer(bench.sent(), 5) == [Joined(b"m1")]
+    assert bench.answer(bench.sent(), 5) == [Joined(b"m1"), Progress(frozenset({"t"}), ASSIGNED)]
     assert bench.answer(bench.sent(), 6, A, B) == [PartitionsAssigned({A: 1, B: 2})]
     m = bench.membership
     assert m.may_hand_out(A, 1)
