@@ -18,7 +18,7 @@ from flyq.client.records import ConsumerRecord
 class BatchCursor:
     """`hand_next` is the thread's, the rest the loop's. Each side reads what the other writes: single values."""
 
-    __slots__ = ("_chunk", "_first", "_generation", "_group", "_handed", "_holding", "_records", "_settled", "_state")
+    __slots__ = ("_chunk", "_first", "_generation", "_group", "_handed", "_owned", "_records", "_settled", "_state")
 
     def __init__(self, chunk: Chunk, consumer: Consumer) -> None:
         self._chunk = chunk
@@ -29,7 +29,9 @@ class BatchCursor:
         self._handed = 0
         self._settled = 0
         self._group = consumer if isinstance(consumer, GroupConsumer) else None
-        self._holding: AssignedPartition | None = self._group._life.holdings.of(chunk.state) if self._group else None
+        self._owned: AssignedPartition | None = (
+            self._group._session.assignments.of(chunk.state) if self._group else None
+        )
 
     def hand_next(self) -> ConsumerRecord | None:
         """The next record; None = there is none left, or the partition does not go on from here (seek, pause, reset),
@@ -38,8 +40,8 @@ class BatchCursor:
         if at >= len(self._records) or self._state.generation != self._generation:
             return None
         if self._group is not None:
-            life = self._group._life
-            if life.conflict is not None or not (self._holding and life.may_hand_out(self._holding)):
+            session = self._group._session
+            if session.conflict is not None or not (self._owned and session.may_hand_out(self._owned)):
                 return None
         self._handed = at + 1
         return self._records[at]
@@ -51,11 +53,11 @@ class BatchCursor:
         if handed == settled or not chunk.is_valid or chunk.at != self._first + settled:
             return
         chunk.take(handed - settled)
-        if self._group is not None and self._holding is not None:
-            self._holding.finish()
+        if self._group is not None and self._owned is not None:
+            self._owned.finish()
             if handed - settled > 1:
                 before = self._records[handed - 2]
-                self._holding.hand_out(self._records[settled].offset, before.offset + 1, before.leader_epoch)
-                self._holding.finish()
+                self._owned.hand_out(self._records[settled].offset, before.offset + 1, before.leader_epoch)
+                self._owned.finish()
             newest = self._records[handed - 1]
-            self._group._in_hand(self._holding, newest.offset, newest)
+            self._group._in_hand(self._owned, newest.offset, newest)

@@ -548,9 +548,9 @@ async def test_a_partition_that_may_not_be_handed_out_at_the_last_moment(
     fill(broker.topics["t"].logs[0], 2)
     async with member(client) as consumer:
         assert (await consumer.getone()).offset == 0
-        life = consumer._in_group  # type: ignore[attr-defined]
-        answers, ask = iter([True, False]), life.may_hand_out
-        monkeypatch.setattr(life, "may_hand_out", lambda holding: next(answers, ask(holding)))
+        session = consumer._in_group  # type: ignore[attr-defined]
+        answers, ask = iter([True, False]), session.may_hand_out
+        monkeypatch.setattr(session, "may_hand_out", lambda owned: next(answers, ask(owned)))
         assert (await consumer.getone()).offset == 1
 
 

@@ -175,13 +175,13 @@ class AssignmentState:
         self.lost_in_hand: dict[TopicPartition, None] = {}
         """Partitions that were lost with records in the user's hands, or done and not committed."""
 
-    def add(self, holding: AssignedPartition) -> None:
-        self.by_key[holding.key] = holding
+    def add(self, owned: AssignedPartition) -> None:
+        self.by_key[owned.key] = owned
 
-    def place(self, holding: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
+    def place(self, owned: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
         """It is read from now on."""
-        holding.tp, holding.state = tp, state
-        self.by_tp[tp] = holding
+        owned.tp, owned.state = tp, state
+        self.by_tp[tp] = owned
 
     def recreated(self, state: PartitionState) -> None:
         """Start over in a manually assigned partition whose topic has a new id."""
@@ -197,29 +197,29 @@ class AssignmentState:
         found = (self.by_key.get(key) for key in serials)
         return [h for h in found if h is not None and h.serial == serials[h.key]]
 
-    def remove(self, holdings: Iterable[AssignedPartition], *, lost: bool) -> None:
-        for holding in holdings:
-            if self.by_key.get(holding.key) is holding:
-                del self.by_key[holding.key]
-            if holding.tp is not None and self.by_tp.get(holding.tp) is holding:
-                del self.by_tp[holding.tp]
-                if lost and (holding.handed is not None or holding.done != holding.committed):
-                    self.lost_in_hand[holding.tp] = None
-            self.in_hand.pop(holding, None)
-            holding.handed = None
-            holding.gone = True
+    def remove(self, assignments: Iterable[AssignedPartition], *, lost: bool) -> None:
+        for owned in assignments:
+            if self.by_key.get(owned.key) is owned:
+                del self.by_key[owned.key]
+            if owned.tp is not None and self.by_tp.get(owned.tp) is owned:
+                del self.by_tp[owned.tp]
+                if lost and (owned.handed is not None or owned.done != owned.committed):
+                    self.lost_in_hand[owned.tp] = None
+            self.in_hand.pop(owned, None)
+            owned.handed = None
+            owned.gone = True
 
     def of(self, state: PartitionState) -> AssignedPartition | None:
         """The holding that is read through this state."""
-        holding = self.by_tp.get(state.tp)
-        return holding if holding is not None and holding.state is state else None
+        owned = self.by_tp.get(state.tp)
+        return owned if owned is not None and owned.state is state else None
 
     def finish(self) -> bool:
         """The next call is made: what was in hand is done. False = nothing was."""
         if not self.in_hand:
             return False
-        for holding in self.in_hand:
-            holding.finish()
+        for owned in self.in_hand:
+            owned.finish()
         self.in_hand.clear()
         return True
 
@@ -227,9 +227,9 @@ class AssignmentState:
         """What is done and not committed. Where a partition began without a committed offset, that place counts too:
         else whoever gets it next would begin somewhere else, and skip what came between."""
         due: dict[AssignedPartition, OffsetAndMetadata] = {}
-        for holding in self.by_key.values():
-            holding.tracked()
-            holding.began()
-            if holding.done is not None and holding.done != holding.committed:
-                due[holding] = holding.done
+        for owned in self.by_key.values():
+            owned.tracked()
+            owned.began()
+            if owned.done is not None and owned.done != owned.committed:
+                due[owned] = owned.done
         return due

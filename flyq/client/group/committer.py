@@ -55,8 +55,8 @@ class Committer:
     async def commit(self, wanted: Wanted) -> Outcome:
         """What became of each. Offsets that are asked for while a commit is under way are gathered, the last of each
         partition counts. Takes at most `request_timeout_ms` from when it is sent; to give up earlier is safe."""
-        for holding, offset in wanted.items():
-            as_partition(holding.key, offset, None)  # refused here, not in the background
+        for owned, offset in wanted.items():
+            as_partition(owned.key, offset, None)  # refused here, not in the background
         self._next.update(wanted)
         if self._answer is None:
             self._answer = self._loop.create_future()
@@ -65,7 +65,7 @@ class Committer:
             self._task = self._cluster.spawn(self._work(), "flyq-commit")
             self._task.add_done_callback(self._ended)
         outcome = await asyncio.shield(answer)
-        return {holding: outcome.get(holding) for holding in wanted}
+        return {owned: outcome.get(owned) for owned in wanted}
 
     def stop(self) -> None:
         """Nothing more is sent. Who waits for a commit gets `ClientClosed`."""
@@ -98,7 +98,7 @@ class Committer:
         self._next, self._answer = {}, None
 
     async def _send(self, batch: Wanted) -> Outcome:
-        stamp = self._stamp({holding.key: holding.serial for holding in batch})
+        stamp = self._stamp({owned.key: owned.serial for owned in batch})
         mine = {h: offset for h, offset in batch.items() if h.key in stamp.held and not h.gone}
         outcome: Outcome = {h: _commit_failed(h, "no longer assigned to this consumer") for h in batch if h not in mine}
         if not mine:
@@ -107,8 +107,8 @@ class Committer:
         results = await self._ask(stamp, mine, deadline)
         if refused := {h: offset for h, offset in mine.items() if isinstance(results[h.key], OffsetConflict)}:
             results |= await self._past_own(stamp, refused, deadline)
-        for holding, offset in mine.items():
-            outcome[holding] = _commit_error(holding, offset, results[holding.key])
+        for owned, offset in mine.items():
+            outcome[owned] = _commit_error(owned, offset, results[owned.key])
         return outcome
 
     async def _past_own(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:
@@ -117,10 +117,10 @@ class Committer:
         is a conflict again."""
         results = await self._ask(stamp._replace(seq=1), wanted, deadline)
         own: dict[AssignedPartition, OffsetAndMetadata] = {}
-        for holding, offset in wanted.items():
-            if isinstance(there := results[holding.key], OffsetCommitResult):
-                holding.index = there.index
-                own[holding] = offset
+        for owned, offset in wanted.items():
+            if isinstance(there := results[owned.key], OffsetCommitResult):
+                owned.index = there.index
+                own[owned] = offset
         return results | await self._ask(stamp, own, deadline) if own else results
 
     async def _ask(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:
@@ -130,25 +130,25 @@ class Committer:
 
 
 def _commit_error(
-    holding: AssignedPartition, offset: OffsetAndMetadata, result: OffsetCommitResult | FlyqError
+    owned: AssignedPartition, offset: OffsetAndMetadata, result: OffsetCommitResult | FlyqError
 ) -> FlyqError | None:
     if isinstance(result, _GONE):
-        return _commit_failed(holding, result.message)
+        return _commit_failed(owned, result.message)
     if isinstance(result, OffsetConflict):
         return OffsetConflict(
-            f"{holding.tp}: another consumer committed an offset for this group; call committed() before committing "
+            f"{owned.tp}: another consumer committed an offset for this group; call committed() before committing "
             "again",
             result.details,
         )
     if isinstance(result, FlyqError):
-        return type(result)(f"{holding.tp}: {result.message}", result.details)
-    holding.committed = offset
-    holding.index = result.index
+        return type(result)(f"{owned.tp}: {result.message}", result.details)
+    owned.committed = offset
+    owned.index = result.index
     return None
 
 
-def _commit_failed(holding: AssignedPartition, why: str) -> CommitFailed:
+def _commit_failed(owned: AssignedPartition, why: str) -> CommitFailed:
     return CommitFailed(
-        f"{holding.tp} cannot be committed: {why.rstrip('.')}. Uncommitted records will be redelivered. Check whether "
+        f"{owned.tp} cannot be committed: {why.rstrip('.')}. Uncommitted records will be redelivered. Check whether "
         "processing exceeded max_poll_interval_ms or the process was paused for longer than the session timeout."
     )

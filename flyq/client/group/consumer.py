@@ -123,16 +123,16 @@ class GroupConsumer(Consumer):
         deadline = self._loop.time() + self._cluster.settings.close_timeout_ms / 1000
         if self._runner is not None:
             await self._runner.stop(deadline)
-        life, fetcher = self._in_group, self._fetcher
+        session, fetcher = self._in_group, self._fetcher
         self._closed = True
-        if life is not None:
-            life.holdings.due()  # where partitions began, while their positions are known
+        if session is not None:
+            session.assignments.due()  # where partitions began, while their positions are known
         if fetcher is not None:
             fetcher.stop()
             fetcher.state.assign((), None)
         self._chunk = None
-        if life is not None:
-            await life.close(deadline)
+        if session is not None:
+            await session.close(deadline)
 
     # -- assignment and positions -------------------------------------------------------------------------
 
@@ -147,7 +147,7 @@ class GroupConsumer(Consumer):
             UsageError: The consumer was created without topics, so it is not a group member.
         """
         self._open_fetcher()
-        await self._life.subscribe(topics)
+        await self._session.subscribe(topics)
         self._topics = topics
 
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
@@ -160,7 +160,7 @@ class GroupConsumer(Consumer):
             UsageError: The consumer is a group member.
             FlyqError: See `Consumer.assign`.
         """
-        if self._life.membership is not None:
+        if self._session.membership is not None:
             raise UsageError(
                 "a group member cannot call assign(); create the consumer without topics to assign manually"
             )
@@ -168,10 +168,10 @@ class GroupConsumer(Consumer):
 
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
         partitions = list(partitions)
-        await self._life.refresh(topic for topic, _ in partitions)
+        await self._session.refresh(topic for topic, _ in partitions)
         wanted = await self._topic_ids(partitions)
-        self._life.finish()
-        await self._life.assign(wanted)
+        self._session.finish()
+        await self._session.assign(wanted)
         await self._resolved(wanted)
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
@@ -190,7 +190,7 @@ class GroupConsumer(Consumer):
     async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
         """Seeking all partitions includes those of the first assignment that have not arrived yet."""
         self._open_fetcher()
-        rebalance = self._life.rebalance
+        rebalance = self._session.rebalance
         if not partitions and rebalance is not None and (expected := rebalance.expected()):
             offsets = await self._offsets(dict.fromkeys(expected, reset.at))
             offsets |= await self.end_offsets([tp for tp, offset in offsets.items() if offset < 0])
@@ -200,15 +200,15 @@ class GroupConsumer(Consumer):
             self._moved(*sought)
 
     def _moved(self, *partitions: TopicPartition) -> None:
-        holdings = self._life.holdings
+        assignments = self._session.assignments
         for tp in partitions:
-            holding = holdings.by_tp.get(tp)
-            if holding is not None and holding.state is not None and holding.state.moved_to >= 0:
-                if self._runner is not None and holding.state.position > holding.state.moved_to:
+            owned = assignments.by_tp.get(tp)
+            if owned is not None and owned.state is not None and owned.state.moved_to >= 0:
+                if self._runner is not None and owned.state.position > owned.state.moved_to:
                     # `run` read on while other positions were looked up, and now discards those records.
-                    super().seek(tp, holding.state.moved_to)
-                holding.moved(holding.state.moved_to)
-                holdings.in_hand.pop(holding, None)
+                    super().seek(tp, owned.state.moved_to)
+                owned.moved(owned.state.moved_to)
+                assignments.in_hand.pop(owned, None)
 
     # -- offsets ------------------------------------------------------------------------------------------
 
@@ -226,28 +226,28 @@ class GroupConsumer(Consumer):
             UsageError: An offset or its metadata is invalid. Nothing was committed.
         """
         self._cluster.check_loop()
-        life = self._life
+        session = self._session
         wanted: dict[AssignedPartition, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []
         if offsets is None:
-            life.finish()
-            wanted = life.holdings.due()
-            lost = list(life.holdings.lost_in_hand)
-            life.holdings.lost_in_hand.clear()
+            session.finish()
+            wanted = session.assignments.due()
+            lost = list(session.assignments.lost_in_hand)
+            session.assignments.lost_in_hand.clear()
         else:
             for tp, offset in offsets.items():
-                holding = life.holdings.by_tp.get(TopicPartition(*tp))
-                if holding is None:
+                owned = session.assignments.by_tp.get(TopicPartition(*tp))
+                if owned is None:
                     lost.append(TopicPartition(*tp))
                 else:
-                    wanted[holding] = checked_offset(offset)
-        before = {holding: holding.done for holding in wanted}
+                    wanted[owned] = checked_offset(offset)
+        before = {owned: owned.done for owned in wanted}
         if offsets is not None and (beyond := beyond_what_was_read(wanted)):
             refuse_past_end(beyond, await self.end_offsets(beyond))
-        outcome = await life.committer.commit(wanted) if wanted else {}
-        for holding, error in outcome.items():
-            if error is None and holding.done is before[holding]:  # else the user has gone on, or sought, meanwhile
-                holding.done = wanted[holding]
+        outcome = await session.committer.commit(wanted) if wanted else {}
+        for owned, error in outcome.items():
+            if error is None and owned.done is before[owned]:  # else the user has gone on, or sought, meanwhile
+                owned.done = wanted[owned]
         for error in filter(None, outcome.values()):
             raise error
         refuse_lost(lost)
@@ -270,9 +270,9 @@ class GroupConsumer(Consumer):
         keys = {tp: (topic_id, tp.partition) for tp, topic_id in wanted.items()}
         found = await fetch_committed(self._cluster, self.group.group_id, keys.values())
         for tp, key in keys.items():
-            holding = self._life.holdings.by_tp.get(tp)
-            if holding is not None and key == holding.key and key in found:
-                holding.index = found[key].index  # without membership: the next commit replaces what was just read
+            owned = self._session.assignments.by_tp.get(tp)
+            if owned is not None and key == owned.key and key in found:
+                owned.index = found[key].index  # without membership: the next commit replaces what was just read
         return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
 
     # -- records ------------------------------------------------------------------------------------------
@@ -322,8 +322,8 @@ class GroupConsumer(Consumer):
             handle_sigterm,
             executor,
         )
-        self._life.finish()
-        self._runner = Runner(self._cluster, self._life, self._poll, handler, settings)
+        self._session.finish()
+        self._runner = Runner(self._cluster, self._session, self._poll, handler, settings)
         try:
             await self._runner.run()
         finally:
@@ -334,8 +334,8 @@ class GroupConsumer(Consumer):
         """What the handlers have not finished is not passed over by who asks for records next."""
         if self._closed or self._fetcher is None:
             return
-        for holding in self._life.holdings.by_tp.values():
-            state, done = holding.state, holding.done
+        for owned in self._session.assignments.by_tp.values():
+            state, done = owned.state, owned.done
             if state is not None and done is not None and state.position > done.offset:
                 self._fetcher.state.move(state, done.offset)
         self._fetcher.changed()
@@ -357,34 +357,34 @@ class GroupConsumer(Consumer):
                 chunk = await self._next_chunk(None)
             except ClientClosed:
                 return
-            holding = self._life.holdings.of(chunk.state) if chunk is not None else None
-            if chunk is None or holding is None:
+            owned = self._session.assignments.of(chunk.state) if chunk is not None else None
+            if chunk is None or owned is None:
                 continue
             state, generation, first = chunk.state, chunk.generation, chunk.at
             for at, record in enumerate(chunk.records[first:] if first else chunk.records, first + 1):
-                if not self._life.may_hand_out(holding):
+                if not self._session.may_hand_out(owned):
                     break
                 chunk.at = at
                 state.position = record.offset + 1
-                self._in_hand(holding, record.offset, record)
+                self._in_hand(owned, record.offset, record)
                 yield record
                 self._begin_call()
                 if state.generation != generation or chunk.at != at:
                     break  # sought, paused, reset, taken away; or another call went on with the batch
 
-    def _in_hand(self, holding: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
-        life = self._life
-        holding.hand_out(first_offset, last.offset + 1, last.leader_epoch)
-        life.holdings.in_hand[holding] = None
-        if life.membership is not None:
-            life.membership.is_busy()
+    def _in_hand(self, owned: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
+        session = self._session
+        owned.hand_out(first_offset, last.offset + 1, last.leader_epoch)
+        session.assignments.in_hand[owned] = None
+        if session.membership is not None:
+            session.membership.is_busy()
 
     def _begin_call(self) -> None:
         if self._runner is not None:
             raise UsageError("cannot read records while run() is active")
-        self._life.finish()
-        if self._life.conflict is not None:
-            self._life.check()
+        self._session.finish()
+        if self._session.conflict is not None:
+            self._session.check()
 
     async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
         await super()._gather(found, limit, deadline, only_first=only_first)
@@ -393,10 +393,10 @@ class GroupConsumer(Consumer):
 
     def _hand_out(self, found: _Records) -> _Records:
         kept: _Records = {}
-        for holding, records in self._still_assigned(found).items():
-            assert holding.tp is not None
-            self._in_hand(holding, records[0].offset, records[-1])
-            kept[holding.tp] = records
+        for owned, records in self._still_assigned(found).items():
+            assert owned.tp is not None
+            self._in_hand(owned, records[0].offset, records[-1])
+            kept[owned.tp] = records
         return kept
 
     def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[ConsumerRecord]]:
@@ -404,13 +404,13 @@ class GroupConsumer(Consumer):
         again, should their partitions stay here."""
         kept: dict[AssignedPartition, list[ConsumerRecord]] = {}
         for tp, records in found.items():
-            holding = self._life.holdings.by_tp.get(tp)
-            if holding is None or holding.state is None:
+            owned = self._session.assignments.by_tp.get(tp)
+            if owned is None or owned.state is None:
                 continue
-            if self._life.may_hand_out(holding):
-                kept[holding] = records
-            elif not holding.gone and not holding.revoked and self._fetcher is not None:
-                self._fetcher.state.move(holding.state, records[0].offset)
+            if self._session.may_hand_out(owned):
+                kept[owned] = records
+            elif not owned.gone and not owned.revoked and self._fetcher is not None:
+                self._fetcher.state.move(owned.state, records[0].offset)
                 self._fetcher.changed()
         return kept
 
@@ -421,10 +421,10 @@ class GroupConsumer(Consumer):
         return ConsumerBatch([r for records in found.values() for r in records], offsets, self.commit)
 
     async def _next_chunk(self, deadline: float | None) -> Chunk | None:
-        life = self._life
-        if life.rebalance is not None:
-            life.rebalance.listening.set()
-        membership = life.membership if self._runner is None else None
+        session = self._session
+        if session.rebalance is not None:
+            session.rebalance.listening.set()
+        membership = session.membership if self._runner is None else None
         if membership is not None:
             membership.is_waiting()
         try:
@@ -432,22 +432,22 @@ class GroupConsumer(Consumer):
                 chunk = await super()._next_chunk(deadline)
                 if chunk is None:
                     return None
-                holding = life.holdings.of(chunk.state)
-                if holding is not None and life.may_hand_out(holding):
+                owned = session.assignments.of(chunk.state)
+                if owned is not None and session.may_hand_out(owned):
                     return chunk
                 if deadline is not None and deadline <= self._loop.time():
                     return None
-                await life.changed(_LOOK_AGAIN)
+                await session.changed(_LOOK_AGAIN)
         finally:
             if membership is not None:
                 membership.is_busy()
 
     def _raise_pending_error(self) -> None:
         if not self._found.count:  # else the next call tells it: what was gathered comes first
-            self._life.check()
+            self._session.check()
 
     @property
-    def _life(self) -> GroupSession:
+    def _session(self) -> GroupSession:
         if self._in_group is None:
             raise UsageError("the consumer is not started; use it in `async with`, or await start()")
         return self._in_group

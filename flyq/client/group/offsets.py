@@ -141,10 +141,10 @@ def checked_offset(offset: object) -> OffsetAndMetadata:
 def beyond_what_was_read(wanted: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
     """Offsets that may be past the end, for all that this consumer knows: ends are to be asked for."""
     return {
-        holding.tp: at.offset
-        for holding, at in wanted.items()
-        if holding.tp is not None
-        and (holding.state is None or at.offset > max(holding.state.position, holding.state.high_watermark))
+        owned.tp: at.offset
+        for owned, at in wanted.items()
+        if owned.tp is not None
+        and (owned.state is None or at.offset > max(owned.state.position, owned.state.high_watermark))
     }
 
 
@@ -203,12 +203,12 @@ async def store_start_offsets(
 
 
 def set_position(
-    fetch: FetchState, holding: AssignedPartition, entry: CommittedPartition, fallback: Reset | None
+    fetch: FetchState, owned: AssignedPartition, entry: CommittedPartition, fallback: Reset | None
 ) -> None:
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
-    state = holding.state
+    state = owned.state
     assert state is not None
-    holding.begin_at(None if entry.initial else as_offset(entry), entry.index)
+    owned.begin_at(None if entry.initial else as_offset(entry), entry.index)
     if entry.initial and (entry.offset == 0 or state.reset == POLICY["earliest"]):
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
     elif entry.offset >= 0:

@@ -51,7 +51,7 @@ class Rebalance:
         fetcher: Fetcher,
         settings: ConsumerSettings,
         group: GroupSettings,
-        holdings: AssignmentState,
+        assignments: AssignmentState,
         membership: Membership,
         committer: Committer,
         listener: Any,
@@ -75,7 +75,7 @@ class Rebalance:
         self._fetcher = fetcher
         self._policy = POLICY[settings.auto_offset_reset]
         self._group = group
-        self._holdings = holdings
+        self._assignments = assignments
         self._membership = membership
         self._committer = committer
         self._listener = listener
@@ -104,7 +104,7 @@ class Rebalance:
             tp: (view.topic_id, number)
             for name, view in self.topics.items()
             for number in range(len(view.partitions))
-            if (tp := TopicPartition(name, number)) not in self._holdings.by_tp
+            if (tp := TopicPartition(name, number)) not in self._assignments.by_tp
             and (self._progress != ASSIGNED or (view.topic_id, number) in unplaced)
         }
 
@@ -113,7 +113,7 @@ class Rebalance:
         self._seeks = {key: offsets[tp] for tp, key in self.expected().items() if tp in offsets}
 
     def _unplaced(self) -> set[PartitionKey]:
-        return {key for key, holding in self._holdings.by_key.items() if holding.tp is None}
+        return {key for key, owned in self._assignments.by_key.items() if owned.tp is None}
 
     def _progressed(self, event: Progress) -> None:
         if self._progress == ASSIGNED or event.topics != self.topics.keys():
@@ -130,9 +130,9 @@ class Rebalance:
             if isinstance(event, PartitionsAssigned):
                 self._given(event)
             elif isinstance(event, PartitionsRevoked):
-                self._asked(self._holdings.matching(event.partitions))
+                self._asked(self._assignments.matching(event.partitions))
             elif isinstance(event, PartitionsLost):
-                self._taken(self._holdings.matching(event.partitions), event.reason)
+                self._taken(self._assignments.matching(event.partitions), event.reason)
             elif isinstance(event, Progress):
                 self._progressed(event)
             elif isinstance(event, Joined):
@@ -186,8 +186,8 @@ class Rebalance:
 
     def _given(self, event: PartitionsAssigned) -> None:
         new = [AssignedPartition(key, serial) for key, serial in sorted(event.partitions.items())]
-        for holding in new:
-            self._holdings.add(holding)
+        for owned in new:
+            self._assignments.add(owned)
         self.spawn(self._begin(new))
 
     async def _begin(self, new: list[AssignedPartition]) -> None:
@@ -234,9 +234,9 @@ class Rebalance:
         names: dict[PartitionKey, str],
         found: dict[PartitionKey, CommittedPartition],
     ) -> None:
-        for holding in new:
-            tp = TopicPartition(names[holding.key], holding.key[1])
-            self._read(holding, tp, found[holding.key])
+        for owned in new:
+            tp = TopicPartition(names[owned.key], owned.key[1])
+            self._read(owned, tp, found[owned.key])
         if self.stores_start and (unstored := [h for h in new if found[h.key].offset < 0]):
             self._unstored.update(unstored)
             self.spawn(self._store_start(unstored))
@@ -247,8 +247,8 @@ class Rebalance:
         shown = ", ".join(map(str, names_of))
         self._emit("partitions_assigned", f"assigned {shown}", partitions=list(map(str, names_of)))
         await self._tell("on_partitions_assigned", new)
-        for holding in new:
-            holding.ready = True
+        for owned in new:
+            owned.ready = True
         self.settle()
 
     async def _store_start(self, waiting: list[AssignedPartition]) -> None:
@@ -261,59 +261,59 @@ class Rebalance:
             known = {h.key: offset for h, offset in offsets.items() if offset >= 0}
             if not await store_start_offsets(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
                 await self.commit_due(offsets)  # older brokers refuse start offsets once a group has members
-            waiting = [holding for holding in waiting if holding not in offsets]
+            waiting = [owned for owned in waiting if owned not in offsets]
             self._unstored -= offsets.keys()
             self.settle()
 
-    def _read(self, holding: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
+    def _read(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
         """Begin fetching. A partition newer than the subscription starts at its beginning, also on older brokers."""
         state = self._fetcher.state
         chosen = {other: s.topic_id for other, s in state.partitions.items() if other != tp}
         state.assign(chosen.items(), None)  # a partition of the same name may be left of a topic that is gone
         first = self.topics.get(tp.topic)
-        is_new = first is not None and (first.topic_id != holding.key[0] or tp.partition >= len(first.partitions))
-        chosen[tp] = holding.key[0]
+        is_new = first is not None and (first.topic_id != owned.key[0] or tp.partition >= len(first.partitions))
+        chosen[tp] = owned.key[0]
         state.assign(chosen.items(), Reset(AT_EARLIEST) if is_new else self._policy)
         reading = state.partitions[tp]
-        self._holdings.place(holding, tp, reading)
-        set_position(state, holding, entry, self.start_times.get(holding.key))
-        if (offset := self._seeks.pop(holding.key, None)) is not None:
+        self._assignments.place(owned, tp, reading)
+        set_position(state, owned, entry, self.start_times.get(owned.key))
+        if (offset := self._seeks.pop(owned.key, None)) is not None:
             state.move(reading, offset)
-            holding.moved(offset)
+            owned.moved(offset)
 
     # -- asked back, and lost --------------------------------------------------------------------------------
 
     def _unread(self, gone: list[AssignedPartition]) -> None:
         """Hand nothing more out of these."""
-        for holding in gone:
-            self._seeks.pop(holding.key, None)
+        for owned in gone:
+            self._seeks.pop(owned.key, None)
         states = {h.state for h in gone if h.state is not None}
         left = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
         self._fetcher.state.assign(left.items(), None)
 
     def _asked(self, back: list[AssignedPartition]) -> None:
-        back = [holding for holding in back if not holding.revoked]
-        for holding in back:
-            holding.tracked()
-            holding.began()
-            holding.revoked = True
+        back = [owned for owned in back if not owned.revoked]
+        for owned in back:
+            owned.tracked()
+            owned.began()
+            owned.revoked = True
         self._unread(back)
         if back:
             self.spawn(self._release(back))
 
     async def _release(self, back: list[AssignedPartition]) -> None:
         """Finish, let the listener finish, commit, give back; whatever fails on the way, they are given back."""
-        placed = [holding for holding in back if holding.tp is not None]
+        placed = [owned for owned in back if owned.tp is not None]
         try:
             while any(not h.gone and not h.is_settled for h in placed):
                 await self.changed(None)
-            left = [holding for holding in placed if not holding.gone]
+            left = [owned for owned in placed if not owned.gone]
             if left:
                 await self._tell("on_partitions_revoked", left)
             await self.commit_due(left)
         finally:
-            still = [holding for holding in back if not holding.gone]
-            self._holdings.remove(still, lost=False)
+            still = [owned for owned in back if not owned.gone]
+            self._assignments.remove(still, lost=False)
             self._membership.released({h.key: h.serial for h in still})
         if placed:
             shown = ", ".join(str(h.tp) for h in placed)
@@ -325,33 +325,33 @@ class Rebalance:
         if not self.commits_itself:
             return
         chosen = None if some is None else set(some)
-        due = {h: o for h, o in self._holdings.due().items() if chosen is None or h in chosen}
+        due = {h: o for h, o in self._assignments.due().items() if chosen is None or h in chosen}
         if due:
             self.report(await self._committer.commit(due))
 
     def report(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
-        for holding, error in outcome.items():
+        for owned, error in outcome.items():
             if error is not None:
-                where = {} if holding.tp is None else {"topic": holding.tp.topic, "partition": holding.tp.partition}
+                where = {} if owned.tp is None else {"topic": owned.tp.topic, "partition": owned.tp.partition}
                 self._emit("commit_failed", error.message, error=type(error).__name__, **where)
 
     def _taken(self, lost: list[AssignedPartition], reason: str) -> None:
-        placed = [holding for holding in lost if holding.tp is not None]
+        placed = [owned for owned in lost if owned.tp is not None]
         self._unread(lost)
-        self._holdings.remove(lost, lost=True)
+        self._assignments.remove(lost, lost=True)
         if placed:
             shown = ", ".join(str(h.tp) for h in placed)
             self._emit("partitions_lost", f"lost {shown}: {reason}", partitions=[str(h.tp) for h in placed])
             self.spawn(self._tell("on_partitions_lost", placed))
 
-    async def _tell(self, name: str, holdings: list[AssignedPartition]) -> None:
+    async def _tell(self, name: str, assignments: list[AssignedPartition]) -> None:
         """Call the listener; its mistakes are logged."""
         if self._listener is None:
             return
         async with self._one_at_a_time:
             await self.listening.wait()
             try:
-                await listeners.call(self._listener, name, [h.tp for h in holdings if h.tp is not None])
+                await listeners.call(self._listener, name, [h.tp for h in assignments if h.tp is not None])
             except Exception:
                 log.exception("the rebalance listener's %s failed", name)
 
@@ -359,10 +359,10 @@ class Rebalance:
 
     async def finish(self, deadline: float) -> None:
         """Give everything back. At the deadline (the loop's time) the listener and the commit are given up."""
-        held = [holding for holding in self._holdings.by_key.values() if not holding.revoked]
-        placed = [holding for holding in held if holding.tp is not None]
-        for holding in held:
-            holding.revoked = True
+        held = [owned for owned in self._assignments.by_key.values() if not owned.revoked]
+        placed = [owned for owned in held if owned.tp is not None]
+        for owned in held:
+            owned.revoked = True
         try:
             async with asyncio.timeout_at(deadline):
                 if placed and self.listening.is_set():
@@ -372,4 +372,4 @@ class Rebalance:
             self._emit("commit_failed", "the consumer closed before its final commit was confirmed",
                        error="TimeoutError")  # fmt: skip
         self.stop()
-        self._holdings.remove(list(self._holdings.by_key.values()), lost=False)
+        self._assignments.remove(list(self._assignments.by_key.values()), lost=False)

@@ -50,14 +50,14 @@ class RunSettings(NamedTuple):
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Item:
-    holding: AssignedPartition
+    owned: AssignedPartition
     tracker: CommitTracker
     record: ConsumerRecord
 
     @property
     def is_stale(self) -> bool:
         """Whether its partition was lost, or its position moved, after it was read."""
-        return self.holding.gone or self.tracker is not self.holding.tracker
+        return self.owned.gone or self.tracker is not self.owned.tracker
 
 
 class Runner:
@@ -66,7 +66,7 @@ class Runner:
     def __init__(
         self,
         cluster: Cluster,
-        life: GroupSession,
+        session: GroupSession,
         poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
         handler: Handler,
         settings: RunSettings,
@@ -86,12 +86,12 @@ class Runner:
                 raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
             handler = partial(user_code.call_in, settings.executor, handler)
         self._cluster = cluster
-        self._life = life
+        self._session = session
         self._poll = poll
         self._handler = handler
         self._settings = settings
         self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic)
-        self._lanes: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
+        self._scheduler: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
         self._most = max(1_000, 16 * settings.concurrency)
         """Records that were read and are not committable: so many are read again after a crash, at most."""
         self._loop = asyncio.get_running_loop()
@@ -111,10 +111,10 @@ class Runner:
 
     async def run(self) -> None:
         """Until it is stopped, cancelled, or has failed."""
-        self._life.commits_itself = True
-        if self._life.rebalance is not None:
-            self._life.rebalance.commits_itself = True
-        self._life.start_committing()
+        self._session.commits_itself = True
+        if self._session.rebalance is not None:
+            self._session.rebalance.commits_itself = True
+        self._session.start_committing()
         undo = self._on_sigterm() if self._settings.handle_sigterm else None
         feeder = self._loop.create_task(self._feed(), name="flyq-run")
         stopping = self._loop.create_task(self._stopping.wait())
@@ -181,15 +181,15 @@ class Runner:
             await asyncio.wait(self._tasks)
         try:
             async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
-                await self._life.commit_due()
+                await self._session.commit_due()
         except (TimeoutError, ClientClosed):
             pass  # the consumer's close tries again, and tells
         await self._dead_letters.aclose()
-        for holding in self._life.holdings.by_key.values():
-            holding.tracked()
-            holding.tracker = None
-        if self._life.rebalance is not None:
-            self._life.rebalance.settle()
+        for owned in self._session.assignments.by_key.values():
+            owned.tracked()
+            owned.tracker = None
+        if self._session.rebalance is not None:
+            self._session.rebalance.settle()
         self._tell_membership()
         self._ended.set()
 
@@ -204,26 +204,26 @@ class Runner:
                 await self._room.wait()
                 continue
             self._tell_membership()
-            for holding, records in (await self._poll(left)).items():
-                self._take(holding, records)
+            for owned, records in (await self._poll(left)).items():
+                self._take(owned, records)
             self._begin()
 
     def _outstanding(self) -> int:
-        trackers = [h.tracker for h in self._life.holdings.by_key.values() if h.tracker is not None]
-        return max(self._lanes.waiting + self._lanes.at_work, sum(map(len, trackers)))
+        trackers = [h.tracker for h in self._session.assignments.by_key.values() if h.tracker is not None]
+        return max(self._scheduler.waiting + self._scheduler.at_work, sum(map(len, trackers)))
 
-    def _take(self, holding: AssignedPartition, records: list[ConsumerRecord]) -> None:
-        holding.goes_on()
-        tracker = holding.tracker
+    def _take(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
+        owned.goes_on()
+        tracker = owned.tracker
         if tracker is None or tracker.last >= records[0].offset:  # the user has sought back
-            holding.begins_at(records[0].offset)
-            tracker = holding.tracker = CommitTracker()
-            holding.top = -1
+            owned.begins_at(records[0].offset)
+            tracker = owned.tracker = CommitTracker()
+            owned.top = -1
         for record in records:
             tracker.added(record.offset)
-            self._lanes.add(self._lane(record), _Item(holding, tracker, record))
+            self._scheduler.add(self._order_key(record), _Item(owned, tracker, record))
 
-    def _lane(self, record: ConsumerRecord) -> Hashable:
+    def _order_key(self, record: ConsumerRecord) -> Hashable:
         place = (record.topic, record.partition)
         if self._settings.ordering == "partition":
             return place
@@ -234,24 +234,24 @@ class Runner:
         if self._ending:
             return
         held: list[tuple[Hashable, _Item]] = []
-        while (found := self._lanes.take()) is not None:
-            lane, item = found
-            holding = item.holding
-            ends = self._stopping.is_set() or holding.revoked
-            fills_gap = ends and item.record.offset < holding.top  # what comes behind it is done, or is being done
-            if item.is_stale or (ends and (not fills_gap or (item.tracker, lane) in self._abandoned)):
-                self._lanes.done(lane)
+        while (found := self._scheduler.take()) is not None:
+            order_key, item = found
+            owned = item.owned
+            ends = self._stopping.is_set() or owned.revoked
+            fills_gap = ends and item.record.offset < owned.top  # what comes behind it is done, or is being done
+            if item.is_stale or (ends and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
+                self._scheduler.done(order_key)
                 self._room.set()
-            elif not (self._life.may_finish(holding) if fills_gap else self._life.may_hand_out(holding)):
+            elif not (self._session.may_finish(owned) if fills_gap else self._session.may_hand_out(owned)):
                 held.append(found)
             else:
-                holding.at_work += 1
-                holding.top = max(holding.top, item.record.offset)
-                task = self._loop.create_task(self._handle(lane, item))
+                owned.at_work += 1
+                owned.top = max(owned.top, item.record.offset)
+                task = self._loop.create_task(self._handle(order_key, item))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
-        for lane, item in held:
-            self._lanes.back(lane, item)
+        for order_key, item in held:
+            self._scheduler.back(order_key, item)
         if held and self._again is None:
             self._again = self._loop.call_later(_LOOK_AGAIN, self._begin_held)
 
@@ -259,7 +259,7 @@ class Runner:
         self._again = None
         self._begin()
 
-    async def _handle(self, lane: Hashable, item: _Item) -> None:
+    async def _handle(self, order_key: Hashable, item: _Item) -> None:
         done = False
         try:
             await self._attempts(item)
@@ -272,28 +272,28 @@ class Runner:
             raise
         finally:
             self._since.pop(item, None)
-            item.holding.at_work -= 1
+            item.owned.at_work -= 1
             if done:
                 item.tracker.finished(item.record.offset, item.record.leader_epoch)
             elif not item.is_stale:  # the run is stopping
-                self._abandoned.add((item.tracker, lane))
-            self._lanes.done(lane)
+                self._abandoned.add((item.tracker, order_key))
+            self._scheduler.done(order_key)
             self._tell_membership()
             self._room.set()
-            if item.holding.revoked and self._life.rebalance is not None:
-                self._life.rebalance.settle()
+            if item.owned.revoked and self._session.rebalance is not None:
+                self._session.rebalance.settle()
             self._begin()
 
     async def _attempts(self, item: _Item) -> None:
         attempt = 0
         while True:
-            while not (item.is_stale or self._life.may_finish(item.holding)):
+            while not (item.is_stale or self._session.may_finish(item.owned)):
                 await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
             if item.is_stale or self._ending:
                 raise _Stopped
             attempt += 1
             self._since.pop(item, None)
-            self._since[item] = self._life.now()
+            self._since[item] = self._session.now()
             self._tell_membership()
             try:
                 if not await user_code.call(self._handler, item.record) and self._warn_if_plain:
@@ -303,7 +303,7 @@ class Runner:
             except user_code.ExecutorFailed:
                 raise  # not the record's fault, so it is no dead letter
             except Exception as error:
-                if item.holding.gone or self._ending:
+                if item.owned.gone or self._ending:
                     raise _Stopped from error  # the partition's next owner gets the record
                 if not self._settings.retry.may_follow(attempt, error):
                     await self._dead_letters.send(item.record, attempt, error)
@@ -313,7 +313,7 @@ class Runner:
                 pause = self._settings.retry.pause(attempt, self._cluster.random)
                 self._cluster.events.emit(
                     "record_retried",
-                    f"{item.holding.tp} offset {item.record.offset}: attempt {attempt} failed: {error!r}",
+                    f"{item.owned.tp} offset {item.record.offset}: attempt {attempt} failed: {error!r}",
                     offset=item.record.offset, attempt=attempt, error=type(error).__name__,
                     topic=item.record.topic, partition=item.record.partition,
                 )  # fmt: skip
@@ -333,7 +333,7 @@ class Runner:
             return
         if self._error is None:
             self._error = HandlerFailed(
-                f"{item.holding.tp} offset {item.record.offset}: {error!r}; the record is not committed",
+                f"{item.owned.tp} offset {item.record.offset}: {error!r}; the record is not committed",
                 {"topic": item.record.topic, "partition": item.record.partition, "offset": item.record.offset},
             )
             self._error.__cause__ = error
@@ -341,7 +341,7 @@ class Runner:
 
     def _tell_membership(self) -> None:
         """O3: since when the oldest handler is at work."""
-        membership = self._life.membership
+        membership = self._session.membership
         if membership is None:
             return
         oldest = next(iter(self._since.values()), None)

@@ -25,11 +25,11 @@ class KeyedScheduler(Generic[T]):
         """Items that were taken and are not done."""
         return len(self._at_work)
 
-    def add(self, lane: Hashable, item: T) -> None:
-        queue = self._queues.get(lane)
+    def add(self, order_key: Hashable, item: T) -> None:
+        queue = self._queues.get(order_key)
         if queue is None:
-            queue = self._queues[lane] = deque()
-            self._ready.append(lane)
+            queue = self._queues[order_key] = deque()
+            self._ready.append(order_key)
         queue.append(item)
         self.waiting += 1
 
@@ -37,21 +37,21 @@ class KeyedScheduler(Generic[T]):
         """What may begin now; None = nothing."""
         if len(self._at_work) >= self._concurrency or not self._ready:
             return None
-        lane = self._ready.popleft()
-        self._at_work.add(lane)
+        order_key = self._ready.popleft()
+        self._at_work.add(order_key)
         self.waiting -= 1
-        return lane, self._queues[lane].popleft()
+        return order_key, self._queues[order_key].popleft()
 
-    def back(self, lane: Hashable, item: T) -> None:
+    def back(self, order_key: Hashable, item: T) -> None:
         """Return an item that could not start to the front of its queue."""
-        self._queues[lane].appendleft(item)
+        self._queues[order_key].appendleft(item)
         self.waiting += 1
-        self.done(lane)
+        self.done(order_key)
 
-    def done(self, lane: Hashable) -> None:
+    def done(self, order_key: Hashable) -> None:
         """Mark the key's running item as finished."""
-        self._at_work.remove(lane)
-        if self._queues[lane]:
-            self._ready.append(lane)
+        self._at_work.remove(order_key)
+        if self._queues[order_key]:
+            self._ready.append(order_key)
         else:
-            del self._queues[lane]
+            del self._queues[order_key]

@@ -43,8 +43,8 @@ class GroupSession:
         heartbeats: Heartbeats,
         listener: Any,
     ) -> None:
-        self.holdings = AssignmentState()
-        fetcher.resolver.on_recreated = self.holdings.recreated
+        self.assignments = AssignmentState()
+        fetcher.resolver.on_recreated = self.assignments.recreated
         self.membership: Membership | None = None
         self.rebalance: Rebalance | None = None
         self.conflict: FlyqError | None = None
@@ -91,7 +91,7 @@ class GroupSession:
         self.membership = membership = Membership(member, clock, self._tell)
         self.committer = Committer(self._cluster, self._group.group_id, membership.stamp, is_member=True)
         self.rebalance = Rebalance(
-            self._cluster, self._fetcher, self._settings, self._group, self.holdings, membership, self.committer,
+            self._cluster, self._fetcher, self._settings, self._group, self.assignments, membership, self.committer,
             self._listener,
         )  # fmt: skip
         self.rebalance.subscribed(views)
@@ -152,24 +152,24 @@ class GroupSession:
 
     async def assign(self, wanted: Mapping[TopicPartition, int]) -> None:
         """Read these partitions (and topic ids) and no others, the new ones from where the group stands."""
-        gone = [h for tp, h in self.holdings.by_tp.items() if wanted.get(tp) != h.key[0]]
+        gone = [h for tp, h in self.assignments.by_tp.items() if wanted.get(tp) != h.key[0]]
         if gone and self.commits_itself:
-            due = self.holdings.due()
+            due = self.assignments.due()
             await self._commit({h: due[h] for h in gone if h in due})
         new = {tp: AssignedPartition((topic_id, tp.partition), 0) for tp, topic_id in wanted.items()}
-        new = {tp: h for tp, h in new.items() if tp not in self.holdings.by_tp or self.holdings.by_tp[tp] in gone}
+        new = {tp: h for tp, h in new.items() if tp not in self.assignments.by_tp or self.assignments.by_tp[tp] in gone}
         await self._store_start({tp: wanted[tp] for tp in new})
         found = await fetch_committed(self._cluster, self._group.group_id, [h.key for h in new.values()])
-        self.holdings.remove(gone, lost=False)
+        self.assignments.remove(gone, lost=False)
         state = self._fetcher.state
         left = [(tp, s.topic_id) for tp, s in state.partitions.items() if tp in wanted and tp not in new]
         state.assign(left, None)
         state.assign(wanted.items(), POLICY[self._settings.auto_offset_reset])
-        for tp, holding in new.items():
-            holding.ready = True
-            self.holdings.add(holding)
-            self.holdings.place(holding, tp, state.partitions[tp])
-            set_position(state, holding, found[holding.key], self._start_times.get(holding.key))
+        for tp, owned in new.items():
+            owned.ready = True
+            self.assignments.add(owned)
+            self.assignments.place(owned, tp, state.partitions[tp])
+            set_position(state, owned, found[owned.key], self._start_times.get(owned.key))
         self._fetcher.changed()
         self.start_committing()
 
@@ -183,23 +183,23 @@ class GroupSession:
 
     # -- records ---------------------------------------------------------------------------------------------
 
-    def may_hand_out(self, holding: AssignedPartition) -> bool:
+    def may_hand_out(self, owned: AssignedPartition) -> bool:
         """O3."""
-        if not holding.ready or holding.gone or holding.revoked:
+        if not owned.ready or owned.gone or owned.revoked:
             return False
-        return self.membership is None or self.membership.may_hand_out(holding.key, holding.serial)
+        return self.membership is None or self.membership.may_hand_out(owned.key, owned.serial)
 
-    def may_finish(self, holding: AssignedPartition) -> bool:
+    def may_finish(self, owned: AssignedPartition) -> bool:
         """May what comes before records that are done already be done, too, though the partition is asked back?"""
-        if not holding.ready or holding.gone:
+        if not owned.ready or owned.gone:
             return False
-        return self.membership is None or self.membership.may_finish(holding.key, holding.serial)
+        return self.membership is None or self.membership.may_finish(owned.key, owned.serial)
 
     def finish(self) -> None:
         """The next call is made: what was handed out is done."""
-        if self.holdings.in_hand:
-            waits = any(holding.revoked for holding in self.holdings.in_hand)
-            self.holdings.finish()
+        if self.assignments.in_hand:
+            waits = any(owned.revoked for owned in self.assignments.in_hand)
+            self.assignments.finish()
             if waits and self.rebalance is not None:
                 self.rebalance.settle()
 
@@ -209,7 +209,7 @@ class GroupSession:
         if self.conflict is not None:
             error, self.conflict = self.conflict, None
             raise error
-        if self.rebalance is not None and self.rebalance.refused is not None and not self.holdings.by_key:
+        if self.rebalance is not None and self.rebalance.refused is not None and not self.assignments.by_key:
             raise self.rebalance.refused
 
     async def changed(self, seconds: float) -> None:
@@ -235,7 +235,7 @@ class GroupSession:
 
     async def commit_due(self) -> None:
         """What is done; what is refused is told, not raised."""
-        await self._commit(self.holdings.due())
+        await self._commit(self.assignments.due())
 
     async def _commit(self, due: Mapping[AssignedPartition, Any]) -> None:
         outcome = await self.committer.commit(due) if due else {}

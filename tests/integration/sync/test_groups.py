@@ -89,8 +89,8 @@ def test_what_is_in_hand_is_known_at_once(client: sync.Client, filled: str) -> N
             assert consumer.getone().offset == turn
             inner = consumer._inner
             assert isinstance(inner, GroupConsumer)
-            [holding] = inner._life.holdings.by_tp.values()
-            handed = consumer._background.do(lambda of=holding: of.handed)  # type: ignore[misc]
+            [owned] = inner._session.assignments.by_tp.values()
+            handed = consumer._background.do(lambda of=owned: of.handed)  # type: ignore[misc]
             assert handed is not None and handed.offset == turn + 1
             if turn == 0:
                 consumer.position(TopicPartition(filled, 0))
@@ -104,11 +104,11 @@ def test_what_is_asked_back_is_not_handed_out(client: sync.Client, filled: str) 
         assert consumer.getone().offset == 0
         inner = consumer._inner
         assert isinstance(inner, GroupConsumer)
-        [holding] = inner._life.holdings.by_tp.values()
-        holding.revoked = True
+        [owned] = inner._session.assignments.by_tp.values()
+        owned.revoked = True
         with pytest.raises(TimeoutError), sync.timeout(0.2):
             consumer.getone()
-        holding.revoked = False
+        owned.revoked = False
         with sync.timeout(10):
             assert [record.offset for record in itertools.islice(consumer, 3)] == [1, 2, 3]
 

@@ -39,7 +39,7 @@ class Group:
         self.lanes = keys if ordering == "key" else "p" * len(keys)
         retry = ScriptedRetry(attempts=3, on=(OSError,))
         self.settings = RunSettings(concurrency, ordering, retry, None, shutdown, False)
-        self.holdings = AssignmentState()
+        self.assignments = AssignmentState()
         self.in_flight: dict[asyncio.Future[None], int] = {}
         self.finished: set[int] = set()
         self.violations: list[str] = []
@@ -51,8 +51,8 @@ class Group:
         self.start()
 
     def assign(self) -> None:
-        self.holding = AssignedPartition((1, 0), 0)
-        self.holdings.add(self.holding)
+        self.owned = AssignedPartition((1, 0), 0)
+        self.assignments.add(self.owned)
         self.has_session = True
         self.read_from(self.committed)
 
@@ -72,30 +72,30 @@ class Group:
     def now(self) -> float:
         return 0.0
 
-    def may_finish(self, holding: AssignedPartition) -> bool:
-        return self.has_session and not holding.gone
+    def may_finish(self, owned: AssignedPartition) -> bool:
+        return self.has_session and not owned.gone
 
-    def may_hand_out(self, holding: AssignedPartition) -> bool:
-        return self.may_finish(holding) and not holding.revoked
+    def may_hand_out(self, owned: AssignedPartition) -> bool:
+        return self.may_finish(owned) and not owned.revoked
 
     async def commit_due(self) -> None:
-        for done in self.holdings.due().values():
+        for done in self.assignments.due().values():
             self.committed = done.offset
             if not self.finished.issuperset(range(done.offset)):
                 self.violations.append(f"committed {done.offset} past an unfinished record")
 
     async def poll(self, limit: int) -> dict[AssignedPartition, list[ConsumerRecord]]:
-        while self.position == len(self.log) or not self.may_hand_out(self.holding):
+        while self.position == len(self.log) or not self.may_hand_out(self.owned):
             self.readable.clear()
             await self.readable.wait()
         records, self.position = self.log[self.position :], len(self.log)
-        return {self.holding: records}
+        return {self.owned: records}
 
     async def handle(self, record: ConsumerRecord) -> None:
-        lane = {n for n, each in enumerate(self.lanes) if each == self.lanes[record.offset]}
-        if any(n < record.offset for n in lane - self.finished):
+        order_key = {n for n, each in enumerate(self.lanes) if each == self.lanes[record.offset]}
+        if any(n < record.offset for n in order_key - self.finished):
             self.violations.append(f"{record.offset} overtook an unfinished record")
-        if lane.intersection(self.in_flight.values()):
+        if order_key.intersection(self.in_flight.values()):
             self.violations.append(f"{record.offset} ran beside another record of its lane")
         if not self.has_session:
             self.violations.append(f"{record.offset} started without a session")
@@ -134,14 +134,14 @@ class Group:
         elif action == "cancel":
             self.run.cancel()
         elif action == "revoke":
-            self.holding.revoked = True
+            self.owned.revoked = True
         elif action == "expire":
             self.has_session = False
         elif action == "lose":
-            self.holdings.remove([self.holding], lost=True)
+            self.assignments.remove([self.owned], lost=True)
             self.assign()
         elif action == "seek":
-            self.holding.moved(0)
+            self.owned.moved(0)
             self.read_from(0)
         await self.settle()
         if action == "close now" and self.in_flight:
@@ -149,11 +149,11 @@ class Group:
         if self.run.done():
             assert self.run.cancelled() or isinstance(self.run.exception(), HandlerFailed | None)
             assert not self.in_flight
-            assert not self.holding.at_work
+            assert not self.owned.at_work
             self.read_from(self.committed)
             self.start()
-        if self.holding.revoked and self.holding.is_settled:
-            self.holdings.remove([self.holding], lost=False)
+        if self.owned.revoked and self.owned.is_settled:
+            self.assignments.remove([self.owned], lost=False)
             self.assign()
         await self.settle()
         assert not self.violations
