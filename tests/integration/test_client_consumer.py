@@ -684,7 +684,7 @@ async def test_an_offset_that_is_gone_without_a_policy_is_the_users(broker: Fake
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="none") as consumer:
         consumer.seek(T0, 21)
-        with pytest.raises(e.OffsetOutOfRange, match=r"offset 21 is not in the log.*0 to 20"):
+        with pytest.raises(e.OffsetOutOfRange, match=r"offset 21 is out of range.*0 to 20"):
             await consumer.getone()
         consumer.seek(T0, 19)
         assert (await consumer.getone()).offset == 19
@@ -712,12 +712,12 @@ async def test_what_was_received_comes_before_a_gap(
                     if record.offset == 39:
                         break
         except e.OffsetOutOfRange as error:
-            assert policy == "none" and "offset 20 is not in the log" in error.message
+            assert policy == "none" and "offset 20 is out of range" in error.message
             assert seen == list(range(20))
             return
         assert seen == [*range(20), *range(25, 40)]
     (event,) = events.of("offset_reset")
-    assert event.facts["old"] == 20 and "offset 20 is not in the log" in event.message
+    assert event.facts["old"] == 20 and "offset 20 is out of range" in event.message
 
 
 async def test_a_topic_that_goes_is_told(broker: FakeBroker, client: Client) -> None:
