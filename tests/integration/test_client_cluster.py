@@ -87,7 +87,7 @@ async def test_an_advertised_address_of_another_broker_is_noticed(broker: FakeBr
     second.port = broker.port
     broker.index += 1
     await client._open_cluster().refresh([])
-    with pytest.raises(e.BrokerUnreachable, match="advertised as broker 2, but broker 1 answers"):
+    with pytest.raises(e.BrokerUnreachable, match="advertised as broker 2, but broker 1 responded"):
         await client._open_cluster().connection(2)
 
 
@@ -129,7 +129,7 @@ async def test_a_stale_broker_is_passed_over(broker: FakeBroker, client: Client)
             await cluster.refresh(["t"])
             assert cluster.cache.index == 30
         broker.index = 6
-        with pytest.raises(e.NotReady, match="older than 30"):
+        with pytest.raises(e.NotReady, match="older than the cached index 30"):
             await cluster.refresh(["t"])
         assert cluster.cache.index == 30
 

@@ -391,7 +391,7 @@ async def test_a_pause_does_not_hide_what_the_user_must_be_told(broker: FakeBrok
         await until(consumer, lambda state: state.error is not None)
         consumer.pause()
         consumer.resume()
-        with pytest.raises(e.UnknownTopicId, match="recreated"):
+        with pytest.raises(e.UnknownTopicId, match="was deleted and"):
             async with asyncio.timeout(5):
                 await consumer.getone()
 

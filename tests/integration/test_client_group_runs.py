@@ -351,7 +351,7 @@ async def test_bad_settings(broker: FakeBroker, groups: FakeGroups, client: Clie
         await asyncio.sleep(0)
         with pytest.raises(e.UsageError, match="already active"):
             await consumer.run(print)
-        with pytest.raises(e.UsageError, match="handler"):
+        with pytest.raises(e.UsageError, match="cannot read records while run"):
             await consumer.getone()
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)

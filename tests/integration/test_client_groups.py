@@ -720,7 +720,7 @@ async def test_without_membership_a_lost_answer_is_no_conflict(broker: FakeBroke
         go.set()
         async with client.consumer(partitions=PLACES[1:2], **settings) as two:
             await two.commit({PLACES[1]: 5})
-        with pytest.raises(e.OffsetConflict, match="t-1: somebody else"):
+        with pytest.raises(e.OffsetConflict, match="t-1: another consumer"):
             await one.commit({PLACES[0]: 4, PLACES[1]: 4})
         assert groups.offsets(b"s") == {0: 4, 1: 5}
         await one.commit({PLACES[0]: 6})

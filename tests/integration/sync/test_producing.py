@@ -111,7 +111,7 @@ def test_no_room(silent: sync.Client) -> None:
     """An interrupted send has not taken its record; closing ends waits for room."""
     with silent.producer(buffer_memory=4096) as producer:
         first = producer.send_nowait("t", bytes(3000))
-        with pytest.raises(e.BufferFull, match="in use and 3"):
+        with pytest.raises(e.BufferFull, match="no room for 3"):
             producer.send_nowait("t", bytes(3000))
         held = producer.buffered_bytes
         with pytest.raises(TimeoutError), sync.timeout(0.1):
