@@ -20,7 +20,8 @@ Signatures, arguments and exceptions of the client. See the [client guide](../gu
 `for` and `close()` in place of `async with`, `async for` and `aclose()`. Names ending in `_ms` are in milliseconds."""
 CLIENT = ("connect", "Client", "Producer", "Delivery", "Consumer", "Admin")
 OTHER = sorted(set(flyq.__all__) - {*CLIENT, "FlyqError", "sync", "__version__"})
-PATHS = [f"flyq.{name}" for name in (*CLIENT, *OTHER, "client.records.ConsumerBatch", "sync.Delivery", "sync.timeout")]
+INDIRECT = ("client.records.ConsumerBatch", "client.group.consumer.GroupConsumer.subscribe")
+PATHS = [f"flyq.{name}" for name in (*CLIENT, *OTHER, *INDIRECT, "sync.Delivery", "sync.timeout")]
 
 
 def members(cls: type) -> dict[str, Any]:

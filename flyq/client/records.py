@@ -102,7 +102,7 @@ class ConsumerBatch(msgspec.Struct, frozen=True):
 
         Raises:
             UsageError: The consumer has no `group_id`.
-            FlyqError: See `GroupConsumer.commit`.
+            FlyqError: See `Consumer.commit`.
         """
         if self.committer is None:
             raise UsageError("commit() requires a consumer group; pass group_id to client.consumer()")

@@ -28,7 +28,7 @@ class Backoff:
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """The retry policy of `GroupConsumer.run`.
+    """The retry policy of `Consumer.run`.
 
     Args:
         attempts: The total number of attempts; 1 disables retries.
@@ -50,7 +50,11 @@ class Retry(msgspec.Struct, frozen=True):
         self.bounds()
 
     def bounds(self) -> tuple[float, float]:
-        """Return the initial and maximum delay in seconds."""
+        """Return the initial and maximum delay in seconds.
+
+        Raises:
+            UsageError: `backoff` is invalid.
+        """
         low, dots, high = self.backoff.partition("..")
         try:
             first = parse_duration_ms(low) / 1000
@@ -62,10 +66,20 @@ class Retry(msgspec.Struct, frozen=True):
         return first, longest
 
     def may_follow(self, attempt: int, error: Exception) -> bool:
-        """Return whether to retry after attempt number `attempt` (from 1) raised `error`."""
+        """Return whether to retry.
+
+        Args:
+            attempt: The number of the failed attempt, from 1.
+            error: The exception that it raised.
+        """
         return attempt < self.attempts and isinstance(error, self.on)
 
     def pause(self, attempt: int, random: Random) -> float:
-        """Return the delay in seconds after attempt number `attempt`, with jitter drawn from `random`."""
+        """Return the delay before the next attempt, in seconds.
+
+        Args:
+            attempt: The number of the failed attempt, from 1.
+            random: The source of jitter.
+        """
         first, longest = self.bounds()
         return min(longest, first * 2.0 ** min(attempt - 1, 60)) * random.uniform(0.8, 1.2)

@@ -153,7 +153,7 @@ class Admin:
 
         Raises:
             UnknownTopic: A topic does not exist.
-            InvalidPartitions: The total is lower than the current count, or too large.
+            InvalidPartitions: The total is not above the current count, or exceeds a limit.
         """
         await self.alter_topics({topic: {"num_partitions": num_partitions}})
 

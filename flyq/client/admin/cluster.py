@@ -122,7 +122,6 @@ class ClusterAdmin:
         return await self._executor.write(apis.TRANSFER_RAFT, request, c.TransferRaftResponse, timeout_ms)
 
     async def describe_health(self, *, raise_errors: bool) -> dict[int, list[str]]:
-
         health: dict[int, list[str]] = {}
         for broker_id, found in (await self.health()).items():
             if isinstance(found, FlyqError) and raise_errors:

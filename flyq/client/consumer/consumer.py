@@ -437,6 +437,7 @@ class Consumer:
             Batches of at least one record.
 
         Raises:
+            UsageError: `max_records` or `timeout_ms` is out of range.
             FlyqError: See `getmany`.
         """
         limit = self.settings.max_poll_records if max_records is None else max_records
@@ -475,11 +476,38 @@ class Consumer:
             yield record
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
-        """Raise `UsageError`: this method requires a `group_id`. See `GroupConsumer.commit`."""
+        """Commit offsets. If the commit fails for one partition, the others are still committed.
+
+        Requires a `group_id`; otherwise it raises `UsageError`.
+
+        Args:
+            offsets: The next offset to read in each partition. The default commits all records returned so far.
+
+        Raises:
+            CommitFailed: A partition is no longer assigned to this consumer.
+            OffsetConflict: Another consumer committed to a manually assigned partition.
+            RequestTimedOut: The outcome is unknown.
+            OffsetOutOfRange: An offset is past the end of its partition. Nothing was committed.
+            UsageError: An offset or its metadata is invalid. Nothing was committed.
+        """
         raise _group_required("commit")
 
     async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:
-        """Raise `UsageError`: this method requires a `group_id`. See `GroupConsumer.committed`."""
+        """Fetch the group's committed offsets, including every commit acknowledged before this call.
+
+        After an `OffsetConflict`, calling this lets the next commit overwrite the returned offsets.
+
+        Requires a `group_id`; otherwise it raises `UsageError`.
+
+        Args:
+            *partitions: The default is all assigned partitions.
+
+        Returns:
+            The committed offset of each partition, or None if it has none.
+
+        Raises:
+            FlyqError: A topic or partition does not exist, or the coordinator did not respond in time.
+        """
         raise _group_required("committed")
 
     async def run(
@@ -494,7 +522,29 @@ class Consumer:
         handle_sigterm: bool = True,
         executor: Executor | None = None,
     ) -> None:
-        """Raise `UsageError`: this method requires a `group_id`. See `GroupConsumer.run`."""
+        """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
+
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record does not start before the
+        earlier ones of its key (or partition) are finished, however the run ends.
+
+        Requires a `group_id`; otherwise it raises `UsageError`.
+
+        Args:
+            handler: A coroutine function or a plain function. Without `executor`, a plain function blocks the event
+                loop and handles one record at a time.
+            concurrency: The maximum number of records in flight.
+            ordering: `"key"` or `"partition"`: which records are handled one at a time, in order.
+            retry: When to call a handler again after it raised. The default is `Retry()`.
+            dead_letter_topic: The topic that receives a record after its last attempt.
+            shutdown_timeout_ms: How long records in flight may take once the run is stopping.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
+            executor: A thread or process pool in which to call a plain function. The caller shuts it down.
+
+        Raises:
+            HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
+            UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            FlyqError: As `getmany`.
+        """
         raise _group_required("run")
 
     def _begin_call(self) -> None:
