@@ -20,6 +20,7 @@ from flyq.model.limits import MIB
 from flyq.records.compression import CODEC_NAMES
 
 if TYPE_CHECKING:
+    from flyq.client.api import Acks
     from flyq.client.consumer.consumer import Consumer
     from flyq.client.producer.producer import Producer
     from flyq.model.ids import TopicPartition
@@ -59,7 +60,7 @@ def produce(
     count: int,
     size: int,
     batch: int,
-    acks: str,
+    acks: Acks,
     compression: str,
     no_progress: bool,
     form: str,
@@ -133,7 +134,7 @@ def consume(target: Target, topic: str, count: int | None, no_progress: bool, fo
 )
 @format_option
 @target_options
-def e2e(target: Target, topic: str, count: int, size: int, acks: str, form: str) -> int:
+def e2e(target: Target, topic: str, count: int, size: int, acks: Acks, form: str) -> int:
     """Measure acknowledgement and end-to-end latency.
 
     Sends records to TOPIC one at a time.

@@ -12,7 +12,6 @@ import msgspec
 from flyq.cli.admin.groups.view import layers
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import MOST_GROUPS, Sample, SampleRequest, take_sample
-from flyq.client.admin.group_calls import GroupCalls
 from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
@@ -146,7 +145,7 @@ class ClusterPoller:
         self._times = {at: self._times[at] for at in waiting if at in self._times}
         missing = [at for at in waiting if at not in self._times][:MOST_READS]
         ids = {waiting[at]: at[:2] for at in missing}
-        calls, loop = GroupCalls.of(client.admin), asyncio.get_running_loop()
+        calls, loop = client.admin._groups, asyncio.get_running_loop()
         end = loop.time() + _READ_SECONDS
         for layer in layers(_offsets(waiting, missing)):
             room = end - loop.time()

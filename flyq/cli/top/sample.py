@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from flyq.cli.common.topic_names import select_topics
-from flyq.client.admin.group_calls import GroupCalls
-from flyq.client.admin.live_view import LiveView
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError
 
@@ -60,7 +58,7 @@ async def take_sample(client: Client, asked: SampleRequest) -> Sample:
     if names is not None and asked.regex:
         names = await select_topics(client, names, regex=True)
     errors: list[str] = []
-    view = LiveView.of(client.admin)
+    view = client.admin._cluster
     cluster, told, states, (listings, groups) = await asyncio.gather(
         client.admin.describe_cluster(),
         view.health(),
@@ -83,7 +81,7 @@ async def _groups(
             listings = [one for one in await client.admin.list_groups() if asked is None or asked(one.group)]
             wanted = sorted(listings, key=lambda listing: not listing.members)[:MOST_GROUPS]
             expected = {listing.group: listing.partitions for listing in wanted}
-            return listings, await GroupCalls.of(client.admin).describe(expected)
+            return listings, await client.admin._groups.describe(expected)
     except TimeoutError:
         errors.append(f"groups: the brokers did not return offsets within {_GROUPS_SECONDS:g} s")
     except FlyqError as error:

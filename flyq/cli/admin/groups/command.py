@@ -156,7 +156,6 @@ async def _describe(
 
 async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
     """The groups asked for, those too that are not there. Raises `UnknownGroup` when an expression fits none."""
-    from flyq.client.admin.group_calls import GroupCalls
 
     expected: Mapping[bytes, int] | Iterable[bytes]
     if regex:
@@ -166,7 +165,7 @@ async def describe_selected(client: Client, names: Sequence[str], *, regex: bool
             raise UnknownGroup("no group matches the expression; see flyq admin groups list")
     else:
         expected = select_groups(names, (), regex=False)
-    return list((await GroupCalls.of(client.admin).describe(expected)).values())
+    return list((await client.admin._groups.describe(expected)).values())
 
 
 def _of_groups(documents: Iterable[Mapping[str, Any]], what: str) -> Iterable[dict[str, Any]]:

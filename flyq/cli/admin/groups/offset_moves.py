@@ -12,7 +12,6 @@ from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note
 from flyq.cli.common.results import Results
-from flyq.client.admin.group_calls import GroupCalls
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition
 from flyq.model.ids import TopicPartition
 from flyq.protocol.messages.offset import ResetPartition
@@ -89,7 +88,7 @@ async def plan_goal(
     topics: Topics,
 ) -> list[GroupPlan]:
     """Of each group: the `chosen` partitions, None = all that it has committed."""
-    infos = await GroupCalls.of(client.admin).describe(groups)
+    infos = await client.admin._groups.describe(groups)
     now = {group: current_of(info, topics) for group, info in infos.items()}
     parts: dict[bytes, list[TopicPartition]] = {}
     for group in groups:
@@ -112,7 +111,7 @@ async def plan_goal(
 async def plan_file(client: Client, wanted: Mapping[bytes, Sequence[FileOffset]], topics: Topics) -> list[GroupPlan]:
     """Of each group: what a file says. A file's topic or partition that is not there keeps its group as it is."""
     goal = Goal(To.FILE)
-    infos = await GroupCalls.of(client.admin).describe(list(wanted))
+    infos = await client.admin._groups.describe(list(wanted))
     plans: list[GroupPlan] = []
     good: dict[bytes, dict[TopicPartition, tuple[int, bytes]]] = {}
     for group, offsets in wanted.items():
@@ -168,7 +167,7 @@ async def apply_plans(
         _show(going)
         moves = sum(len(one.moves) for one in going)
         confirm(f"Set {moves} committed offsets of {len(going)} groups?", yes=False)
-    calls, results = GroupCalls.of(client.admin), Results()
+    calls, results = client.admin._groups, Results()
     for one in plans:
         error = one.error
         if error is None:

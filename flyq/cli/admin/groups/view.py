@@ -12,7 +12,6 @@ from flyq.cli.common.group_names import (
     unknown_group,
 )
 from flyq.cli.common.results import error_document
-from flyq.client.admin.group_calls import GroupCalls
 from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import FlyqError, UnknownGroup, error_from_code
 from flyq.model.ids import TopicPartition
@@ -54,7 +53,7 @@ async def group_standings(
 ) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
     """Of all their positions. What several groups have in common is asked once, and of each partition one position at
     a time."""
-    calls, gate = GroupCalls.of(client.admin), asyncio.Semaphore(4)
+    calls, gate = client.admin._groups, asyncio.Semaphore(4)
     wanted = {info.group: positions(info, names) for info in infos}
 
     async def one(layer: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
