@@ -13,8 +13,7 @@ from flyq.client.admin.admin import Admin
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection, Connector
-from flyq.client.cluster.login import Login, open_connection
-from flyq.client.cluster.login_backoff import LoginBackoff
+from flyq.client.cluster.login import Login, LoginBackoff, open_connection
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.lookup import look_up, wanted
 from flyq.client.events import Notifier, OnState

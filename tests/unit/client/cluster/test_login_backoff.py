@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from flyq.client.cluster.bootstrap import Address
-from flyq.client.cluster.login_backoff import LONGEST_SECONDS, LoginBackoff
+from flyq.client.cluster.login import LONGEST_SECONDS, LoginBackoff
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError
 
 HERE, THERE = Address("a", 1), Address("b", 1)
