@@ -88,7 +88,7 @@ class ReplicationDriver:
     def __init__(
         self,
         context: ReplicaContext,
-        around: ReplicationState,
+        shared: ReplicationState,
         peers: FrameSender | None,
         propose: Callable[[Command], None],
         on_advanced: Callable[[PartitionId], None],
@@ -96,16 +96,16 @@ class ReplicationDriver:
     ) -> None:
         self._context = context
         self._clock = context.clock
-        self._out = around.out
+        self._out = shared.out
         self._peers = peers
         self._propose = propose
         self._on_advanced = on_advanced
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
-        self.around = around
-        self.fleet = ReplicationEngine(around, self.now())
+        self.shared = shared
+        self.engine = ReplicationEngine(shared, self.now())
         self.runner = StepRunner(context, self._log_of, lambda *done: self._or_end(self._step_done, *done))
-        self.isr_changes = IsrChanges(around.me)
+        self.isr_changes = IsrChanges(shared.me)
         self.flushes = FlushWatch()
         self._scheduled = self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
@@ -117,10 +117,10 @@ class ReplicationDriver:
 
     def replica(self, partition: PartitionId) -> Replica | None:
         """This broker's replica."""
-        return self.fleet.replicas.get(partition)
+        return self.engine.replicas.get(partition)
 
     def _log_of(self, partition: PartitionId) -> Log | None:
-        replica = self.fleet.replicas.get(partition)
+        replica = self.engine.replicas.get(partition)
         return None if replica is None else cast(Log, replica.store.log)
 
     # -- inputs -------------------------------------------------------------------------------------------
@@ -129,34 +129,34 @@ class ReplicationDriver:
         """Metadata has changed."""
         now = self.now()
         self.isr_changes.moved(delta.moved)
-        self.fleet.apply(image, delta, now)
+        self.engine.apply(image, delta, now)
         for placed in delta.vanished:
-            self.fleet.remove(placed.partition.id)
+            self.engine.remove(placed.partition.id)
         self.act()
 
     def add(self, log: Log, state: PartitionState, min_insync: int, config: TopicConfig) -> Replica:
         """A log is open: its replica begins."""
         now = self.now()
-        replica = self.fleet.add(log, state, min_insync, now)
-        self.fleet.configure(state.id, config, now)
+        replica = self.engine.add(log, state, min_insync, now)
+        self.engine.configure(state.id, config, now)
         self.act()
         return replica
 
     def configure(self, partition: PartitionId, config: TopicConfig) -> None:
         """A topic's configuration has changed."""
-        self.fleet.configure(partition, config, self.now())
+        self.engine.configure(partition, config, self.now())
         self.act()
 
     def received(self, frame: PeerFrame) -> None:
         """A frame of a peer."""
         if not self._stopped:
-            self.fleet.received(frame, self.now())
+            self.engine.received(frame, self.now())
             self.act()
 
     def peer_lost(self, peer: int) -> None:
         """The link to a peer broke."""
         if not self._stopped:
-            self.fleet.peer_lost(peer, self.now())
+            self.engine.peer_lost(peer, self.now())
             self.act()
 
     def _step_done(self, partition: PartitionId, step: Step, result: Any) -> None:
@@ -164,7 +164,7 @@ class ReplicationDriver:
             return
         if self.flushes and isinstance(step, Sync) and isinstance(result, int):
             self.flushes.flushed(partition, result)
-        self.fleet.step_done(partition, step, result, self.now())
+        self.engine.step_done(partition, step, result, self.now())
         self.act()
         self._on_change()
 
@@ -192,7 +192,7 @@ class ReplicationDriver:
         self._scheduled = False
         if self._context.failed:
             return
-        outputs = self.fleet.take(self.now())
+        outputs = self.engine.take(self.now())
         if outputs.fatal is not None:
             self._context.on_fatal(outputs.fatal)
             return
@@ -232,7 +232,7 @@ class ReplicationDriver:
     # -- time ---------------------------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        busy = not self.fleet.at_rest
+        busy = not self.engine.at_rest
         self._timer = self._loop.call_later(BUSY_TICK_SECONDS if busy else IDLE_TICK_SECONDS, self._tick)
 
     def _tick(self) -> None:
@@ -240,7 +240,7 @@ class ReplicationDriver:
         self._arm()
 
     def _pass_time(self) -> None:
-        self.fleet.tick(self.now())
+        self.engine.tick(self.now())
         self.act()
         if not self._scheduled:
             self._end_of_pass()  # heartbeats
@@ -253,7 +253,7 @@ class ReplicationDriver:
         if self._timer is not None:
             self._timer.cancel()
         await self.runner.stop()
-        for replica in self.fleet.replicas.values():
+        for replica in self.engine.replicas.values():
             if replica.role is not None:
                 replica.role.end()
         answers, self._out.answers = self._out.answers, []

@@ -40,7 +40,7 @@ from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Com
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
-from flyq.replica.opening import damage_of, tell, why_offline
+from flyq.replica.opening import damage_of, log_open_report, why_offline
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import reconcile
 from flyq.storage.datadir.disk_reserve import DiskReserve
@@ -161,7 +161,7 @@ class PartitionManager:
             if self._logs.flush_failed:
                 await self.context.run(mark_all_untrusted, self._logs.owned, image, self._logs)
             raise
-        tell(self.report)
+        log_open_report(self.report)
         self.offline.update(why_offline(self.report, wanted, self._logs.life.damaged.partitions))
         return self.report
 
@@ -176,10 +176,10 @@ class PartitionManager:
             deleted: Topics whose deletion was applied since the process started, by id.
         """
         self.directory.image = image
-        around = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
-        around.lease = lease or EndlessLease(around.incarnation)
+        shared = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
+        shared.lease = lease or EndlessLease(shared.incarnation)
         self.shell = ReplicationDriver(
-            self.context, around, self._peers, self._propose, self._advanced, self.directory.notify
+            self.context, shared, self._peers, self._propose, self._advanced, self.directory.notify
         )
         wanted = self._wanted(image)
         await self._reconcile(image, wanted, deleted)
@@ -419,7 +419,7 @@ class PartitionManager:
         time is over."""
         if (shell := self.shell) is None:
             return
-        mine = [r for r in shell.fleet.replicas.values() if len(r.state.replicas) > 1]
+        mine = [r for r in shell.engine.replicas.values() if len(r.state.replicas) > 1]
         for replica in mine:
             if isinstance(replica.role, Leader):
                 replica.role.resign(shell.now())
@@ -459,5 +459,5 @@ class PartitionManager:
 
     async def last_words(self) -> None:
         """S3: the disk has failed; say durably what can no longer be trusted."""
-        replicas = self.shell.fleet.replicas if self.shell is not None else {}
+        replicas = self.shell.engine.replicas if self.shell is not None else {}
         await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)

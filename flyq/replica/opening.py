@@ -36,18 +36,18 @@ def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId])
     return offline
 
 
-def tell(report: OpenReport) -> None:
+def log_open_report(report: OpenReport) -> None:
     """Everything unusual, as log lines."""
     for partition, error in report.damaged.items():
         _log.error("partition %s is damaged: %s", partition, error.message)
     for found in report.foreign:
         _log.error("%s was not loaded: %s; moved to %s", found.folder, found.reason, found.moved_to)
-    _tell_cuts(report.logs)
+    _log_truncations(report.logs)
     for note in report.notes:
         _log.warning("%s", note)
 
 
-def _tell_cuts(logs: Mapping[PartitionId, Log]) -> None:
+def _log_truncations(logs: Mapping[PartitionId, Log]) -> None:
     for log in logs.values():
         if log.report.cut_bytes:
             _log.warning(

@@ -76,7 +76,7 @@ class Partition:
     @property
     def producer_limit_problem(self) -> str:
         """Why the producer limit needs attention; empty if it does not, and on followers."""
-        return self.log.producer_limit_problem(self._shell.around.may_evict_producers) if self.leads else ""
+        return self.log.producer_limit_problem(self._shell.shared.may_evict_producers) if self.leads else ""
 
     @property
     def leader_epoch(self) -> int:
@@ -111,7 +111,7 @@ class Partition:
     @property
     def lease_held(self) -> bool:
         """L9: may this broker still believe that it leads?"""
-        return self._shell.around.lease.held(self._context.clock.monotonic())
+        return self._shell.shared.lease.held(self._context.clock.monotonic())
 
     def describe(self) -> LogDescription:
         """The log in numbers; no I/O."""
@@ -171,7 +171,7 @@ class Partition:
         if full := self._context.disk_full:
             raise StorageFull(full)
         shell, pending = self._shell, Pending()
-        shell.fleet.produce(self.id, pending, data, batches, acks, shell.now())
+        shell.engine.produce(self.id, pending, data, batches, acks, shell.now())
         shell.act()
         try:
             return pending.result()
@@ -257,7 +257,7 @@ class Partition:
         new log start. Raises `OffsetOutOfRange` above the high watermark, `NotLeader`."""
         self._check_open()
         pending = Pending()
-        self._shell.fleet.leader(self.id).delete_records(pending, before_offset, self._shell.now())
+        self._shell.engine.leader(self.id).delete_records(pending, before_offset, self._shell.now())
         self._shell.act()
         result = pending.result()
         answer = result if isinstance(result, Answer) else await result
@@ -295,7 +295,7 @@ class Partition:
         chosen = segments_to_delete(log, wall_ms)
         if not chosen.segments:
             return False
-        leader = self._shell.fleet.leader(self.id)
+        leader = self._shell.engine.leader(self.id)
         if leader.serving:
             leader.move_start(chosen.next_offset, self._shell.now())
             self._shell.act()

@@ -85,9 +85,9 @@ class Letters:
     def send(self, node: Node, partition: PartitionId, value: str, acks: int) -> None:
         batch = encode_batch([1], None, [value.encode()])
         try:
-            assert node.fleet is not None, f"broker {node.id} is not up"
+            assert node.engine is not None, f"broker {node.id} is not up"
             batches = [(0, parse_header(batch))]
-            node.fleet.produce(partition, (value, acks), memoryview(batch), batches, acks, node.now())
+            node.engine.produce(partition, (value, acks), memoryview(batch), batches, acks, node.now())
         except FlyqError as error:
             self.refused[value] = error
         node.flush_outputs()
@@ -171,7 +171,7 @@ class Story:
 
     def do_delete(self, words: list[str]) -> None:
         node = self.leader()
-        replica = node.fleet.replicas[self.partition]  # type: ignore[union-attr]
+        replica = node.engine.replicas[self.partition]  # type: ignore[union-attr]
         replica.leader.delete_records("delete", int(words[0]), node.now())
         node.flush_outputs()
 
@@ -254,11 +254,11 @@ class Story:
     def do_scrub(self, words: list[str]) -> None:
         node = self.node(words[0])
         log = node.log(self.partition)
-        assert log is not None and node.fleet is not None
+        assert log is not None and node.engine is not None
         try:
             list(log.stream_from_offset(log.log_start_offset))
         except CorruptLog as error:
-            node.fleet.replicas[self.partition].damaged(error, node.now())
+            node.engine.replicas[self.partition].damaged(error, node.now())
         node.flush_outputs()
 
     # -- administration -----------------------------------------------------------------------------------------------
@@ -367,8 +367,8 @@ class Story:
 
     def expect_reads(self, words: list[str]) -> None:
         node = self.node(words[0])
-        assert node.fleet is not None
-        leader = node.fleet.leader(self.partition)
+        assert node.engine is not None
+        leader = node.engine.leader(self.partition)
         log = node.log(self.partition)
         assert log is not None
         limit = leader.check_fetch(log.log_start_offset, -1, -1)
@@ -400,4 +400,4 @@ class Story:
 
     def expect_damaged(self, words: list[str]) -> None:
         node = self.node(words[0])
-        assert node.fleet is not None and node.fleet.replicas[self.partition].damage is not None
+        assert node.engine is not None and node.engine.replicas[self.partition].damage is not None

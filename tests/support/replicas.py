@@ -50,9 +50,9 @@ class Bench:
         identity = PartitionIdentity("c", TP.topic_id, "t", TP.partition)
         log = self.manager.create(identity, TopicConfig(flush_policy=policy, segment_bytes=4096))
         limits = Limits(push_bytes=4096, catch_up_bytes_per_second=catch_up)
-        self.around = ReplicationState(me, 1, self.machine.image, limits=limits)
+        self.shared = ReplicationState(me, 1, self.machine.image, limits=limits)
         self.now = Now(100.0, self.clock.wall_ms())
-        self.replica = Replica(self.around, log, self.state, min_insync, self.now)
+        self.replica = Replica(self.shared, log, self.state, min_insync, self.now)
         self.settle()
         self.run()
 
@@ -92,7 +92,7 @@ class Bench:
 
     @property
     def out(self) -> Outbox:
-        return self.around.out
+        return self.shared.out
 
     def later(self, seconds: float) -> None:
         """Time passes."""

@@ -53,10 +53,10 @@ _NOTHING = Outputs([], [], [], [], [], None)
 class ReplicationEngine:
     """See the module."""
 
-    def __init__(self, around: ReplicationState, now: Now) -> None:
+    def __init__(self, shared: ReplicationState, now: Now) -> None:
         self.replicas: dict[PartitionId, Replica] = {}
-        self.around = around
-        self._links = around.links
+        self.shared = shared
+        self._links = shared.links
         self._early: dict[PartitionId, tuple[int, PartitionPush]] = {}
         """Sender and newest push of partitions whose log is not open here yet: a leader that knew sooner of a new topic
         would ask again only after half a second. However old it is by then, its leader epoch is judged as ever (F1)."""
@@ -70,7 +70,7 @@ class ReplicationEngine:
 
     def apply(self, image: MetadataImage, delta: Delta, now: Now) -> None:
         """Metadata is `image` now; `delta` is what changed, on this broker and of brokers."""
-        self.around.set_image(image)
+        self.shared.set_image(image)
         if delta.brokers:
             self._update_links(now)
             for broker in delta.brokers:
@@ -97,14 +97,14 @@ class ReplicationEngine:
             self._active.update(dict.fromkeys(self.replicas, _AT_ONCE))
 
     def _update_links(self, now: Now) -> None:
-        for broker in self.around.image.brokers:
-            if broker != self.around.me and broker not in self._links:
-                self._links[broker] = Link(self.around.me, self.around.incarnation, now.seconds)
+        for broker in self.shared.image.brokers:
+            if broker != self.shared.me and broker not in self._links:
+                self._links[broker] = Link(self.shared.me, self.shared.incarnation, now.seconds)
 
     def add(self, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now) -> Replica:
         """A log is open: take it up in the role that metadata gives it."""
         self._active[state.id] = _AT_ONCE
-        replica = self.replicas[state.id] = Replica(self.around, log, state, min_insync, now)
+        replica = self.replicas[state.id] = Replica(self.shared, log, state, min_insync, now)
         if state.id in self._early:
             replica.pushed(*self._early.pop(state.id), now)
         return replica
@@ -138,7 +138,7 @@ class ReplicationEngine:
         """The replica, about to be given something to do. Raises `NotLeader` when there is none here."""
         replica = self.replicas.get(partition)
         if replica is None:
-            raise NotLeader(f"broker {self.around.me} has no replica of partition {partition}")
+            raise NotLeader(f"broker {self.shared.me} has no replica of partition {partition}")
         self._active[partition] = _AT_ONCE
         return replica
 
@@ -206,10 +206,10 @@ class ReplicationEngine:
 
     def _look_around(self, now: Now) -> None:
         """L8: a leader that cannot reach enough followers, though metadata reaches it, gives way."""
-        if not self.around.lease.held(now.seconds):
+        if not self.shared.lease.held(now.seconds):
             return
         reached = {peer for peer, link in self._links.items() if link.is_reached(now.seconds)}
-        live = set(self._links) - self.around.image.fenced
+        live = set(self._links) - self.shared.image.fenced
         if live <= reached:
             return
         for replica in self.replicas.values():
@@ -226,7 +226,7 @@ class ReplicationEngine:
 
     def take(self, now: Now) -> Outputs:
         """Everything that has come together since the last call."""
-        out, frames = self.around.out, []
+        out, frames = self.shared.out, []
         if not out and now.seconds < self._heartbeats_at:
             return _NOTHING
         while out.pumps:
@@ -246,7 +246,7 @@ class ReplicationEngine:
 
     def _commands(self, out: Outbox) -> list[Command]:
         """Lists of proposals: one command carries many partitions."""
-        me, incarnation, size = self.around.me, self.around.incarnation, MAX_PARTITIONS_PER_COMMAND
+        me, incarnation, size = self.shared.me, self.shared.incarnation, MAX_PARTITIONS_PER_COMMAND
         alter, resign, drop = out.isr_proposals, out.resigns, out.drops
         if not (alter or resign or drop):
             return []

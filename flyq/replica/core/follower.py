@@ -58,12 +58,12 @@ class LogsDisagree(StorageFailed):
 class Follower:
     """`leader` is None while nobody leads; then every push is refused."""
 
-    def __init__(self, around: ReplicationState, store: Store, state: PartitionState) -> None:
+    def __init__(self, shared: ReplicationState, store: Store, state: PartitionState) -> None:
         self.leader_epoch = state.leader_epoch
         self.leader = state.leader
         self.matched = NONE
         self._recovery_epoch = state.recovery_epoch
-        self._around = around
+        self._shared = shared
         self._store = store
         self._held: deque[tuple[PartitionPush, Batches]] = deque()
         self._held_bytes = 0
@@ -88,7 +88,7 @@ class Follower:
             batches = pushed_batches(push)
         except (CorruptBatch, InvalidBatch):
             return  # damaged on its way, or no leader's: it comes again
-        limits = self._around.limits
+        limits = self._shared.limits
         if self._held and (len(self._held) >= limits.held_pushes or self._held_bytes + push.size > limits.held_bytes):
             return  # the leader finds the gap
         self._held.append((push, batches))

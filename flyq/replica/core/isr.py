@@ -46,7 +46,7 @@ def new_high_watermark(
     return least(own, me, members, position)
 
 
-class InSync:
+class IsrProposer:
     """The proposal of one leader epoch."""
 
     def __init__(self) -> None:

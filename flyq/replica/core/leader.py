@@ -22,7 +22,7 @@ from flyq.model.errors import (
     OffsetOutOfRange,
     StorageFull,
 )
-from flyq.replica.core.isr import InSync, least, may_join, must_leave, new_high_watermark, quorum
+from flyq.replica.core.isr import IsrProposer, least, may_join, must_leave, new_high_watermark, quorum
 from flyq.replica.core.messages import NONE, PartitionAck
 from flyq.replica.core.outputs import Answer, FlushAll, MoveStart, Now, ReadAhead, Step
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
@@ -40,17 +40,17 @@ class Leader:
     """`begin` comes first, once the log is at rest (L1)."""
 
     def __init__(
-        self, around: ReplicationState, store: Store, state: PartitionState, min_insync: int, now: Now
+        self, shared: ReplicationState, store: Store, state: PartitionState, min_insync: int, now: Now
     ) -> None:
         self.leader_epoch = state.leader_epoch
         self.state = state
         self.min_insync = min_insync
         self.first_own = store.log.log_end_offset
         self.serving = False
-        self.in_sync = InSync()
-        self.pusher = Pusher(around, store, state, self.first_own, now)
-        self.produce_queue = Produce(around, store, state.leader_epoch, self.pusher.appended)
-        self._around = around
+        self.in_sync = IsrProposer()
+        self.pusher = Pusher(shared, store, state, self.first_own, now)
+        self.produce_queue = Produce(shared, store, state.leader_epoch, self.pusher.appended)
+        self._shared = shared
         self._store = store
         self._members = quorum(state.isr, None)
         self._starts: list[tuple[int, Any]] = []
@@ -104,7 +104,7 @@ class Leader:
                 f"partition {self._store.id} has {len(self.state.isr)} in-sync replicas, but {self.min_insync} are "
                 "required"
             )
-        if acks == ACKS_LEADER and not self._around.lease.held(now.seconds):
+        if acks == ACKS_LEADER and not self._shared.lease.held(now.seconds):
             raise LeaseExpired
         full = self.produce_queue.full_since
         if full is not None and now.seconds - full < FULL_SECONDS:
@@ -141,7 +141,7 @@ class Leader:
         log, pusher = self._store.log, self.pusher
         own = self._store.own
         target = new_high_watermark(
-            own, self._around.me, self.state.isr, self._members, self.min_insync, pusher.position
+            own, self._shared.me, self.state.isr, self._members, self.min_insync, pusher.position
         )
         rose = target > log.high_watermark
         if rose:
@@ -164,7 +164,7 @@ class Leader:
             return NONE
         if self._store.policy != "group":
             return log.high_watermark
-        return min(log.high_watermark, least(log.flushed_offset, self._around.me, self._members, self.pusher.flushed))
+        return min(log.high_watermark, least(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed))
 
     def _consider_isr(self, now: Now) -> None:
         """L7: one proposal at a time."""
@@ -179,7 +179,7 @@ class Leader:
                 elif broker not in isr and may_join(
                     progress,
                     self.pusher.position(broker),
-                    fenced=self._around.is_fenced(broker),
+                    fenced=self._shared.is_fenced(broker),
                     high_watermark=log.high_watermark,
                     first_own=self.first_own,
                     log_start=log.log_start_offset,
@@ -188,7 +188,7 @@ class Leader:
                     wanted.add(broker)
             if wanted is not None:
                 incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
-                incarnations[self._around.me] = self._around.incarnation
+                incarnations[self._shared.me] = self._shared.incarnation
                 self.in_sync.propose(self.state, wanted, incarnations)
                 self._members = quorum(self.state.isr, self.in_sync.proposed)
                 self.pusher.update(self.state, self._members, now)
@@ -301,7 +301,7 @@ class Leader:
         if len(self.state.isr) < self.min_insync:
             return
         start = self._store.log.log_start_offset
-        reached = least(start, self._around.me, self._members, lambda b: self.pusher.followers[b].log_start)
+        reached = least(start, self._shared.me, self._members, lambda b: self.pusher.followers[b].log_start)
         for entry in [entry for entry in self._starts if entry[0] <= reached]:
             self._starts.remove(entry)
             self._store.out.answers.append(Answer(entry[1], start, start))
@@ -331,7 +331,7 @@ class Leader:
         """ListOffsets(latest). Raises `NotAvailable` until the high watermark has reached LESO (C2), `LeaseExpired`
         (L9), and as `check_epoch`."""
         self.check_epoch(leader_epoch)
-        if not self._around.lease.held(now.seconds):
+        if not self._shared.lease.held(now.seconds):
             raise LeaseExpired
         if self._store.log.high_watermark < self.first_own:
             raise NotAvailable

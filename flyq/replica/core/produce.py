@@ -49,12 +49,12 @@ class Produce:
 
     def __init__(
         self,
-        around: ReplicationState,
+        shared: ReplicationState,
         store: Store,
         leader_epoch: int,
         on_append: Callable[[memoryview, int, int], None],
     ) -> None:
-        self._around = around
+        self._shared = shared
         self._store = store
         self._leader_epoch = leader_epoch
         self._on_append = on_append
@@ -78,7 +78,7 @@ class Produce:
             raise InvalidRequest(
                 f"idempotent batches require acknowledgement by all in-sync replicas: acks must be -1, not {acks}"
             )
-        if self._queue and self._queued_bytes + len(data) > self._around.limits.queued_bytes:
+        if self._queue and self._queued_bytes + len(data) > self._shared.limits.queued_bytes:
             raise PartitionOverloaded(
                 f"{self._queued_bytes} bytes are queued for partition {self._store.id}; retry with backoff"
             )
@@ -112,7 +112,7 @@ class Produce:
         answer waits as for the first time, in this leader epoch (L6)."""
         log = self._store.log
         try:
-            verdicts = log.judge(queued.batches, self._around.may_evict_producers)
+            verdicts = log.judge(queued.batches, self._shared.may_evict_producers)
             known = None if verdicts is None else repeated(queued.batches, verdicts)
             if known is not None and not known.fresh:
                 self._wait(queued, known.end, *known.places(NONE))

@@ -20,11 +20,11 @@ class Pusher:
     """All followers of one partition in one leader epoch. `generation` counts the swaps of this epoch that removed
     tombstones (S8)."""
 
-    def __init__(self, around: ReplicationState, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
+    def __init__(self, shared: ReplicationState, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
         self.followers: dict[int, Progress] = {}
-        self.tail = around.tails.new()
+        self.tail = shared.tails.new()
         self.generation = 0
-        self._around = around
+        self._shared = shared
         self._store = store
         self._state = state
         self._first_own = first_own
@@ -36,9 +36,9 @@ class Pusher:
         nothing. Acknowledgements wait for `members` (Q), so the throttle never holds them back."""
         self._state = state
         for broker in state.replicas:
-            if broker == self._around.me:
+            if broker == self._shared.me:
                 continue
-            incarnation = self._around.incarnation_of(broker)
+            incarnation = self._shared.incarnation_of(broker)
             known = self.followers.get(broker)
             if known is None or known.incarnation != incarnation:
                 self.followers[broker] = Progress(incarnation, self._store.log.log_end_offset, now.seconds)
@@ -93,26 +93,26 @@ class Pusher:
         if throttled and (at := self._wait_until(peer, now)) > now.seconds:
             progress.not_before = at
             return False
-        log, size = self._store.log, self._around.limits.push_bytes
+        log, size = self._store.log, self._shared.limits.push_bytes
         offset = max(progress.next, log.log_start_offset)
         found: ReadResult | Piece | None = None
         if not self._must_be_read(offset):
             found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if found is None or self._must_be_read(found.start_offset):
             if throttled:  # taken before it is read: else all partitions would read at once
-                self._around.throttle.take(size)
+                self._shared.throttle.take(size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
             return False
         if throttled:
-            self._around.throttle.take(len(found.data))
+            self._shared.throttle.take(len(found.data))
         self._push_found(peer, progress, found, (), now)
         return True
 
     def _wait_until(self, peer: int, now: Now) -> float:
         """When a follower that nobody waits for may be sent more: its broker has dealt with most of what such were
         sent, and the throttle lets it pass."""
-        at, link = self._around.throttle.wait_until(now.seconds), self._around.links.get(peer)
+        at, link = self._shared.throttle.wait_until(now.seconds), self._shared.links.get(peer)
         if link is None or (at <= now.seconds and link.has_room()):
             return at
         return max(at, link.next_turn(now.seconds))
@@ -136,7 +136,7 @@ class Pusher:
             return
         progress.reading = False
         if step.peer not in self._members:
-            self._around.throttle.take((len(found.data) if found is not None else 0) - step.max_bytes)
+            self._shared.throttle.take((len(found.data) if found is not None else 0) - step.max_bytes)
         if found is not None and len(found.data) and (rows is not None or not self._begins_copies(found.start_offset)):
             self._push_found(step.peer, progress, found, rows or (), now)
         self.pump_one(step.peer, progress, now)
@@ -180,7 +180,7 @@ class Pusher:
             progress.base = start
         progress.sent(start + offsets, len(data), news, now.seconds)
         self._store.out.push(peer, push)
-        link = self._around.links.get(peer)
+        link = self._shared.links.get(peer)
         if link is not None and peer not in self._members:
             link.pushed(push.size)
 
@@ -189,7 +189,7 @@ class Pusher:
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> bool:
         """B2, L4: take an ack or nack of this leader epoch; True when a position may have risen."""
         progress = self.followers.get(sender)
-        if progress is None or incarnation != self._around.incarnation_of(sender):
+        if progress is None or incarnation != self._shared.incarnation_of(sender):
             return False
         if ack.code != OK:
             if ack.round == progress.round:
@@ -260,7 +260,7 @@ class Pusher:
         """Should it have answered? Not while what it was sent waits its turn there: more would only make it slower."""
         if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.look_at):
             return False
-        link = self._around.links.get(peer)
+        link = self._shared.links.get(peer)
         if link is None or link.has_seen(progress.sent_at):
             return True
         progress.look_at = link.next_turn(now.seconds) + RESEND_SECONDS

@@ -40,16 +40,16 @@ class Replica:
     """See the module. `min_insync` is M."""
 
     def __init__(
-        self, around: ReplicationState, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now
+        self, shared: ReplicationState, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now
     ) -> None:
         self.id = state.id
         self.state = state
         self.min_insync = min_insync
-        self.store = Store(state.id, log, around.out)
+        self.store = Store(state.id, log, shared.out)
         self.role: Leader | Follower | None = None
         self.damage: CorruptLog | None = None
         """S5: this copy cannot be trusted; nothing is served or acknowledged from it."""
-        self._around = around
+        self._shared = shared
         self._config = log.config
         self._damaged_in = -1
         self._dropped_at = float("-inf")
@@ -68,7 +68,7 @@ class Replica:
             raise PartitionOffline(f"the local replica of partition {self.id} is damaged: {self.damage.message}")
         if not isinstance(self.role, Leader):
             raise NotLeader(
-                f"broker {self._around.me} is not the leader of partition {self.id}", {"leader": self.state.leader}
+                f"broker {self._shared.me} is not the leader of partition {self.id}", {"leader": self.state.leader}
             )
         return self.role
 
@@ -121,11 +121,11 @@ class Replica:
         if self.role is not None or self.store.busy is not None:
             return
         early, self._early = self._early, None
-        if self.state.leader == self._around.me:
-            self.role = Leader(self._around, self.store, self.state, self.min_insync, now)
+        if self.state.leader == self._shared.me:
+            self.role = Leader(self._shared, self.store, self.state, self.min_insync, now)
             self.guarded(lambda role: role.begin(now), now)
         else:
-            self.role = Follower(self._around, self.store, self.state)
+            self.role = Follower(self._shared, self.store, self.state)
             if early is not None:
                 self.pushed(*early, now)
 
@@ -167,7 +167,7 @@ class Replica:
     @property
     def is_in_sync_with_another(self) -> bool:
         """Does it follow, and have everything?"""
-        return self.state.leader not in (None, self._around.me) and self._around.me in self.state.isr
+        return self.state.leader not in (None, self._shared.me) and self._shared.me in self.state.isr
 
     # -- damage -------------------------------------------------------------------------------------------------
 
@@ -183,11 +183,11 @@ class Replica:
 
     def _drop(self, now: Now) -> None:
         self._dropped_at = now.seconds
-        self._around.out.drops.append(LedPartition(*self.id, self.state.leader_epoch))
+        self._shared.out.drops.append(LedPartition(*self.id, self.state.leader_epoch))
 
     def _may_set_aside(self) -> bool:
         """S5: only once a newer leader epoch shows that nobody counts on this copy; and somebody else has one."""
-        counted = self._around.me in self.state.isr or self._around.me in self.state.elr
+        counted = self._shared.me in self.state.isr or self._shared.me in self.state.elr
         return self.state.leader_epoch > self._damaged_in and not counted and len(self.state.replicas) > 1
 
     def guarded(self, call: Any, now: Now) -> None:

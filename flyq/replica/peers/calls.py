@@ -60,7 +60,7 @@ class _Call(NamedTuple):
     answer: asyncio.Future[Answer]
 
 
-class CallsUnderWay:
+class InFlightCalls:
     """Calls that this broker has made. Correlations are never given twice in one life, as far as 32 bits reach."""
 
     def __init__(self, make_future: Callable[[], asyncio.Future[Answer]]) -> None:

@@ -31,7 +31,7 @@ from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import LIFE_SIZE, Hello, LinkSettings, Receiver, Refusal
 from flyq.protocol.codec import decode_error, encode_error
 from flyq.replica.core.messages import PeerFrame, decode_frame, encode_frame
-from flyq.replica.peers.calls import Answer, CallsUnderWay, Quota
+from flyq.replica.peers.calls import Answer, InFlightCalls, Quota
 from flyq.replica.peers.wire import MAX_PEER_MESSAGE, PeerKind, PeerMessage, decode_message, encode_message
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls
@@ -134,7 +134,7 @@ class PeerNetwork:
             )
         self._transport = transport
         self._receiver: PeerReceiver | None = None
-        self._calls = CallsUnderWay(lambda: asyncio.get_running_loop().create_future())
+        self._calls = InFlightCalls(lambda: asyncio.get_running_loop().create_future())
         self._served: dict[int, Quota] = {}
         self._links: dict[int, int] = {}  # counts the links to each peer
         self._tasks: set[asyncio.Future[Any]] = set()

@@ -85,7 +85,7 @@ class Clients:
         self.world.after(0.001, self.deliver, node, request)
 
     def deliver(self, node: Node, request: Request) -> None:
-        if node.fleet is None:
+        if node.engine is None:
             return
         if node.paused_until > self.world.now:
             self.world.at(node.paused_until, self.deliver, node, request)
@@ -97,9 +97,9 @@ class Clients:
             batches = [(0, parse_header(batch))]
             try:
                 known = self.producers.epochs.get(request.partition, -1)
-                if request.producer[0] >= 0 and node.fleet.leader(request.partition).leader_epoch < known:
+                if request.producer[0] >= 0 and node.engine.leader(request.partition).leader_epoch < known:
                     raise NotReady  # C1: a client never uses a leader of a lower epoch than it has seen
-                node.fleet.produce(request.partition, request, memoryview(batch), batches, request.acks, node.now())
+                node.engine.produce(request.partition, request, memoryview(batch), batches, request.acks, node.now())
                 self.world.count("produce")
             except FlyqError as error:
                 self.world.count(f"refused {type(error).__name__}")
@@ -138,9 +138,9 @@ class Clients:
         if found is None:
             return
         node, partition = found
-        if node.fleet is None or node.paused_until > self.world.now or partition not in node.fleet.replicas:
+        if node.engine is None or node.paused_until > self.world.now or partition not in node.engine.replicas:
             return
-        replica, log = node.fleet.replicas[partition], node.log(partition)
+        replica, log = node.engine.replicas[partition], node.log(partition)
         if not isinstance(replica.role, Leader) or log is None or replica.damage is not None:
             return
         with self.world.attempt(node):
@@ -178,9 +178,9 @@ class Clients:
 
     def delete_at(self, node: Node, partition: PartitionId, everything: bool = False) -> None:
         """The same, at that broker; `everything` that is committed, for certain."""
-        if node.fleet is None or node.paused_until > self.world.now:
+        if node.engine is None or node.paused_until > self.world.now:
             return
-        replica, log = node.fleet.replicas.get(partition), node.log(partition)
+        replica, log = node.engine.replicas.get(partition), node.log(partition)
         if replica is None or log is None or not isinstance(replica.role, Leader):
             return
         rng = self.world.rng

@@ -100,10 +100,10 @@ class Commits(Copies):
 
     def touched(self, node: Node) -> None:
         """After a step at `node`: I4, I7, I10 by what its copies hold now, and the true high watermark."""
-        if node.fleet is None:
+        if node.engine is None:
             return
         near = self.near[node.id]
-        for partition, replica in node.fleet.replicas.items():
+        for partition, replica in node.engine.replicas.items():
             log, role = replica.store.log, replica.role
             shadow = near.get(partition) or self.shadow(node.id, partition)
             flushed, start = log._flushed, log._start
@@ -191,7 +191,7 @@ class Commits(Copies):
         state = image.partition(partition)
         if state is not None:
             self.members_complete(state)
-            leader = node.fleet.replicas[partition].role if node.fleet is not None else None
+            leader = node.engine.replicas[partition].role if node.engine is not None else None
             if isinstance(leader, Leader) and state.leader_epoch == leader.leader_epoch and state.leader == node.id:
                 members = set(leader._members)
                 assert set(state.isr) <= members, f"I6: Q {members} of {partition} lacks members of ISR {state.isr}"
@@ -224,9 +224,9 @@ class Commits(Copies):
             return
         for broker in (*state.isr, *state.elr):
             node = self.world.nodes[broker]
-            if node.fleet is None or node.fleet.around.incarnation != self.incarnation(broker):
+            if node.engine is None or node.engine.shared.incarnation != self.incarnation(broker):
                 continue
-            replica = node.fleet.replicas.get(state.id)
+            replica = node.engine.replicas.get(state.id)
             if replica is None or replica.damage is not None or node.log(state.id) is None:
                 continue
             shadow = self.look(node, state.id)
@@ -266,7 +266,7 @@ class Commits(Copies):
         if role.leader is None or role.matched <= shadow.start or role.leader_epoch < self.truths[partition].last_epoch:
             return
         leader = self.world.nodes[role.leader]
-        replica = leader.fleet.replicas.get(partition) if leader.fleet is not None else None
+        replica = leader.engine.replicas.get(partition) if leader.engine is not None else None
         if replica is None or not isinstance(replica.role, Leader) or replica.role.leader_epoch != role.leader_epoch:
             return
         shadow.checked = (role, role.matched)

@@ -166,7 +166,7 @@ class CompactingOracle(Oracle):
         super().deep()
         for partition, truth in self.truths.items():
             for node in self.world.nodes.values():
-                replica = node.fleet.replicas.get(partition) if node.fleet is not None else None
+                replica = node.engine.replicas.get(partition) if node.engine is not None else None
                 if truth.void or replica is None or replica.damage is not None or node.log(partition) is None:
                     continue
                 role = replica.role
@@ -296,9 +296,9 @@ class CompactingFaults(Faults):
         """A broker begins a pass over one of its copies, and rolls a segment for the next."""
         self.world.after(self.compaction_gap * self.rng.expovariate(1.0), self.compact)
         node = self.any_node()
-        if node is None or node.manager is None or node.fleet is None or node.paused_until > self.world.now:
+        if node is None or node.manager is None or node.engine is None or node.paused_until > self.world.now:
             return
-        logs = [(p, log) for p, log in sorted(node.manager.logs.items()) if p in node.fleet.replicas]
+        logs = [(p, log) for p, log in sorted(node.manager.logs.items()) if p in node.engine.replicas]
         if not logs:
             return
         partition, log = self.rng.choice(logs)
@@ -307,7 +307,7 @@ class CompactingFaults(Faults):
         with self.world.attempt(node), suppress(StorageFull, Abandoned):
             self._begin(node, partition, log)
         self.world.checked(node)
-        replica = node.fleet.replicas.get(partition) if node.fleet is not None else None
+        replica = node.engine.replicas.get(partition) if node.engine is not None else None
         if replica is not None and self.rng.random() < 0.5:
             replica.roll()
             node.flush_outputs()
@@ -345,7 +345,7 @@ class CompactingFaults(Faults):
     ) -> None:
         """The next step of a pass, in a while after the last one."""
         self.under_way.discard((node.id, partition))
-        replica = node.fleet.replicas.get(partition) if node.fleet is not None else None
+        replica = node.engine.replicas.get(partition) if node.engine is not None else None
         if life != node.life or node.state != UP or replica is None or log.closed or node.log(partition) is not log:
             return
         again = self.world.io_delay()
@@ -378,8 +378,8 @@ class CompactingFaults(Faults):
         self.world.after(again, self._go_on, node, life, partition, log, begun, rewritten, prepared)
 
     def _damaged(self, node: Node, partition: PartitionId, error: CorruptLog) -> None:
-        assert node.fleet is not None
-        node.fleet.replicas[partition].damaged(error, node.now())
+        assert node.engine is not None
+        node.engine.replicas[partition].damaged(error, node.now())
         node.flush_outputs()
 
     def final(self) -> None:

@@ -184,9 +184,9 @@ class Faults:
     def clean_stop(self) -> None:
         """B4: resign everything, then stop."""
         node = self.any_node()
-        if node is None or node.fleet is None or node.clean_stop_at is not None:
+        if node is None or node.engine is None or node.clean_stop_at is not None:
             return
-        led = [LedPartition(*p, r.state.leader_epoch) for p, r in node.fleet.replicas.items()]
+        led = [LedPartition(*p, r.state.leader_epoch) for p, r in node.engine.replicas.items()]
         self.world.propose(node.id, Resign(node.id, led))
         node.clean_stop_at = self.world.now + 0.2
 
@@ -387,7 +387,7 @@ class Faults:
         world.propose(0, command)
 
     def _is_damaged(self, node: Node, partition: PartitionId) -> bool:
-        replica = node.fleet.replicas.get(partition) if node.fleet else None
+        replica = node.engine.replicas.get(partition) if node.engine else None
         return replica is None or replica.damage is not None
 
     # -- healing --------------------------------------------------------------------------------------------------
@@ -426,9 +426,9 @@ class Faults:
     def scrub(self) -> None:
         """S5: a weekly look at everything, now."""
         for node in self.world.nodes.values():
-            if node.fleet is None:
+            if node.engine is None:
                 continue
-            for partition, replica in list(node.fleet.replicas.items()):
+            for partition, replica in list(node.engine.replicas.items()):
                 log = node.log(partition)
                 if log is None or replica.damage is not None:
                     continue
@@ -460,10 +460,10 @@ class Faults:
             for broker in state.replicas:
                 node = world.nodes[broker]
                 log = node.log(state.id)
-                if node.fleet is None or log is None or state.id not in node.fleet.replicas:
+                if node.engine is None or log is None or state.id not in node.engine.replicas:
                     found.append((state.id, broker, "no log"))
                     continue
-                if node.fleet.replicas[state.id].damage is not None:
+                if node.engine.replicas[state.id].damage is not None:
                     found.append((state.id, broker, "damaged"))
                 ends.add((log.log_end_offset, log.high_watermark))
                 if log.log_start_offset < start:

@@ -20,7 +20,7 @@ class Losses(Commits):
 
     def before_frame(self, node: Node, frame: Any) -> list[tuple[PartitionId, int]]:
         """I10: partitions of which the frame pushes an epoch older than what the receiver has applied."""
-        if node.fleet is None:
+        if node.engine is None:
             return []
         stale = []
         for push in frame.pushes:
@@ -33,7 +33,7 @@ class Losses(Commits):
     def after_frame(self, node: Node, stale: list[tuple[PartitionId, int]]) -> None:
         for partition, end in stale:
             log = node.log(partition)
-            if log is not None and node.fleet is not None:
+            if log is not None and node.engine is not None:
                 assert log.log_end_offset == end, f"I10: {node.id} took records of an old leader of {partition}"
 
     def step_begins(self, node: Node, partition: PartitionId, step: Step) -> None:
@@ -43,7 +43,7 @@ class Losses(Commits):
         if log is not None:
             self._watermark_before = (log.high_watermark, log.log_end_offset)
         self._before_step = []
-        replica = node.fleet.replicas.get(partition) if node.fleet is not None else None
+        replica = node.engine.replicas.get(partition) if node.engine is not None else None
         if isinstance(step, MoveStart | Reset):
             self._before_step = self.ledger.before(node, partition, shadow.by_base.values())
         elif isinstance(step, SetAside) and replica is not None and replica.damage is not None:
@@ -61,8 +61,8 @@ class Losses(Commits):
             if isinstance(step, SetAside):
                 self.world.damaged.discard((node.id, partition))
                 state = node.image.partition(partition)
-                if state is not None and node.fleet is not None:
-                    replica = node.fleet.replicas.get(partition)
+                if state is not None and node.engine is not None:
+                    replica = node.engine.replicas.get(partition)
                     if replica is not None and replica.damage is None:
                         assert self.truths[partition].recovery_epoch >= 0, "I8: a whole copy was set aside"
             return

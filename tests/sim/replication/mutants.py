@@ -66,8 +66,8 @@ def i10_held_pushes_outlive_their_epoch() -> Patches:
         left[self._store] = list(self._held)
         end(self)
 
-    def inherit(self: Follower, around: Any, store: Any, state: Any) -> None:
-        begin(self, around, store, state)
+    def inherit(self: Follower, shared: Any, store: Any, state: Any) -> None:
+        begin(self, shared, store, state)
         self._held.extend(left.pop(store, ()))
 
     yield Follower, "__init__", inherit
@@ -109,8 +109,8 @@ def f5_no_exception_after_recovery() -> Patches:
     """F5, M5: a high watermark from before an unclean recovery holds for ever."""
     init = Follower.__init__
 
-    def forget(self: Follower, around: Any, store: Any, state: Any) -> None:
-        init(self, around, store, state)
+    def forget(self: Follower, shared: Any, store: Any, state: Any) -> None:
+        init(self, shared, store, state)
         self._recovery_epoch = -1
 
     yield Follower, "__init__", forget
@@ -193,7 +193,7 @@ def b2_incarnations_are_ignored() -> Patches:
         self.followers.update(before)
 
     def count(self: Pusher, sender: int, incarnation: int, ack: Any, now: Any) -> bool:
-        return acknowledged(self, sender, self._around.incarnation_of(sender), ack, now)
+        return acknowledged(self, sender, self._shared.incarnation_of(sender), ack, now)
 
     yield Pusher, "update", keep
     yield Pusher, "acknowledged", count
@@ -264,7 +264,7 @@ def l6_flushed_by_fewer_than_m() -> Patches:
             return log.high_watermark
         return min(
             log.high_watermark,
-            leader.least(log.flushed_offset, self._around.me, self._members, self.pusher.flushed),
+            leader.least(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed),
         )
 
     yield Leader, "_acknowledgeable", bound
@@ -285,15 +285,15 @@ def l7_joins_below_the_watermark() -> Patches:
 @mutant
 def l7_timeouts_resolve_proposals() -> Patches:
     """L7, L5: a proposal that is not answered in time is forgotten."""
-    due = isr.InSync.due
+    due = isr.IsrProposer.due
 
-    def forget(self: isr.InSync, now: float) -> Any:
+    def forget(self: isr.IsrProposer, now: float) -> Any:
         found = due(self, now)
         if found is not None:
             self.proposal = None
         return found
 
-    yield isr.InSync, "due", forget
+    yield isr.IsrProposer, "due", forget
 
 
 @mutant

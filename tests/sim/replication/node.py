@@ -76,7 +76,7 @@ class Node:
         self.paused_until = 0.0
         self.metadata_stalled_until = 0.0
         self.manager: LogManager | None = None
-        self.fleet: ReplicationEngine | None = None
+        self.engine: ReplicationEngine | None = None
         self.lease: Lease | None = None
         self.sessions: Sessions | None = None
         self.registration: Registration | None = None
@@ -153,10 +153,10 @@ class Node:
         manager.mark_registered()
         manager.clear_lossy()
         self.registration = None
-        around = ReplicationState(self.id, manager.life.incarnation, image, limits=LIMITS)
+        shared = ReplicationState(self.id, manager.life.incarnation, image, limits=LIMITS)
         assert self.lease is not None
-        around.lease = self.lease
-        self.fleet = self.fleet_class(around, self.now())
+        shared.lease = self.lease
+        self.engine = self.fleet_class(shared, self.now())
         self.state = UP
         wanted = self._wanted(image)
         for identity in self._found():
@@ -215,11 +215,11 @@ class Node:
     def _add(self, partition: PartitionId, config: TopicConfig) -> None:
         topic = self.image.topic_by_id(partition.topic_id)
         state = self.image.partition(partition)
-        if topic is None or state is None or self.fleet is None or self.manager is None:
+        if topic is None or state is None or self.engine is None or self.manager is None:
             return
         log = self.manager.logs[partition]
-        self.fleet.add(log, state, self.image.min_insync(topic), self.now())
-        self.fleet.configure(partition, config, self.now())
+        self.engine.add(log, state, self.image.min_insync(topic), self.now())
+        self.engine.configure(partition, config, self.now())
         self.flush_outputs()
 
     # -- metadata ---------------------------------------------------------------------------------------------
@@ -254,13 +254,13 @@ class Node:
             self.flush_outputs()
             return
         known = after.brokers.get(self.id)
-        assert self.fleet is not None and self.manager is not None
-        if known is not None and known.incarnation > self.fleet.around.incarnation:
+        assert self.engine is not None and self.manager is not None
+        if known is not None and known.incarnation > self.engine.shared.incarnation:
             raise AssertionError("B1: another process has registered as this broker")
         delta = delta_between(before, after, records).on_broker(self.id)
-        self.fleet.apply(after, delta, self.now())
+        self.engine.apply(after, delta, self.now())
         for placed in delta.vanished:
-            self.fleet.remove(placed.partition.id)
+            self.engine.remove(placed.partition.id)
             self.offline.discard(placed.partition.id)
             self.later(placed.partition.id, lambda p=placed.partition.id: self._remove(p))
         for placed in delta.appeared:
@@ -269,7 +269,7 @@ class Node:
             self.later(partition, lambda p=partition, n=name, c=config: self._created(p, n, c))
         for topic in delta.reconfigured:
             for state in topic.partitions:
-                self.fleet.configure(state.id, self._config(topic), self.now())
+                self.engine.configure(state.id, self._config(topic), self.now())
         for moved in delta.moved:
             if moved.after.id in self.offline:
                 self._replace_damaged(moved.after.id, moved.topic.name, self._config(moved.topic))
@@ -291,10 +291,10 @@ class Node:
 
     def flush_outputs(self) -> None:
         """Carry out what the machines want."""
-        world, fleet = self.world, self.fleet
-        if fleet is None:
+        world, engine = self.world, self.engine
+        if engine is None:
             return
-        outputs = fleet.take(self.now())
+        outputs = engine.take(self.now())
         if outputs.fatal is not None:
             self.fatal(outputs.fatal)
             return
@@ -329,8 +329,8 @@ class Node:
         self.flush_outputs()
 
     def run_step(self, partition: PartitionId, step: Step) -> None:
-        assert self.manager is not None and self.fleet is not None
-        replica = self.fleet.replicas.get(partition)
+        assert self.manager is not None and self.engine is not None
+        replica = self.engine.replicas.get(partition)
         if replica is None:
             return
         log = replica.store.log
@@ -338,7 +338,7 @@ class Node:
         self.world.oracle.step_begins(self, partition, step)
         result = perform(log, self.manager, step, self.clock.wall_ms())
         self.world.oracle.step_ended(self, partition, step, result)
-        self.fleet.step_done(partition, step, result, self.now())
+        self.engine.step_done(partition, step, result, self.now())
 
     def run_sync(self, life: int, partition: PartitionId, step: Sync) -> None:
         """The flush itself; that it is done is learned later."""
@@ -354,9 +354,9 @@ class Node:
         self.world.after(min(late * self.world.io_delay(), 1.0), self.sync_done, life, partition, step, result)
 
     def sync_done(self, life: int, partition: PartitionId, step: Sync, result: Any) -> None:
-        if life != self.life or self.state == DOWN or self.fleet is None:
+        if life != self.life or self.state == DOWN or self.engine is None:
             return
-        self.fleet.step_done(partition, step, result, self.now())
+        self.engine.step_done(partition, step, result, self.now())
         self.flush_outputs()
 
     # -- messages and time --------------------------------------------------------------------------------------
@@ -367,8 +367,8 @@ class Node:
         elif kind == "answer":
             if self.lease is not None and content[0] == self.life:
                 self.lease.answered(content[1])
-        elif self.fleet is not None and self.state == UP:
-            self.fleet.received(content, self.now())
+        elif self.engine is not None and self.state == UP:
+            self.engine.received(content, self.now())
             self.flush_outputs()
 
     def _heard(self, sender: int, content: Any) -> None:
@@ -398,14 +398,14 @@ class Node:
         leader = self.raft_leader()
         self._judge(leader)
         if self.state == UP:
-            assert self.lease is not None and self.fleet is not None
+            assert self.lease is not None and self.engine is not None
             beat = self.lease.beat(world.now, self.applied)
             if beat is not None and leader is not None:
                 if leader == self.id:
                     self._heard(self.id, (life, beat))
                 else:
                     world.send("beat", self.id, leader, (life, beat))
-            self.fleet.tick(self.now())
+            self.engine.tick(self.now())
             self.flush_outputs()
             self._expire()
             if self.clean_stop_at is not None and world.now >= self.clean_stop_at:
@@ -438,14 +438,14 @@ class Node:
         assert self.manager is not None
         self.fs.heal()
         self.world.oracle.flush_failed(self)
-        mark_untrusted_replicas(self.manager.logs, self.fleet.replicas if self.fleet else {}, self.manager)
+        mark_untrusted_replicas(self.manager.logs, self.engine.replicas if self.engine else {}, self.manager)
         self.world.die(self, power=False)
 
     def stop(self) -> None:
         """The process is gone."""
         self.state = DOWN
         self.life += 1
-        self.fleet = self.sessions = self.registration = self.manager = None
+        self.engine = self.sessions = self.registration = self.manager = None
         self.queues = {}
         self.clean_stop_at = None
 

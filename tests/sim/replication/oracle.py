@@ -28,8 +28,8 @@ class Oracle(Losses):
     def acknowledged(self, node: Node, partition: PartitionId, request: Any, base: int, end: int, value: bytes) -> None:
         """I9: an acks=all success."""
         truth = self.truths[partition]
-        assert node.fleet is not None
-        replica = node.fleet.replicas[partition]
+        assert node.engine is not None
+        replica = node.engine.replicas[partition]
         if truth.void or replica.state.leader_epoch < truth.recovery_epoch:
             return
         self.touched(node)
@@ -94,7 +94,7 @@ class Oracle(Losses):
                 continue
             copies = []
             for node in self.world.nodes.values():
-                if node.fleet is not None and partition in node.fleet.replicas and node.log(partition) is not None:
+                if node.engine is not None and partition in node.engine.replicas and node.log(partition) is not None:
                     shadow = self.look(node, partition)
                     if shadow is not None and not shadow.damaged:
                         copies.append((node, shadow))
@@ -103,8 +103,8 @@ class Oracle(Losses):
                     self._same(partition, node.id, shadow, other.id, theirs)
             state = self.world.consensus.image.partition(partition)
             for node, shadow in copies:
-                assert node.fleet is not None
-                role = node.fleet.replicas[partition].role
+                assert node.engine is not None
+                role = node.engine.replicas[partition].role
                 current = state is not None and state.leader == node.id
                 if current and isinstance(role, Leader) and role.serving and role.leader_epoch == truth.last_epoch:
                     self.has_all(node.id, partition, shadow, truth)

@@ -246,8 +246,8 @@ class Producers:
         if self.world.rng.random() < self.answer_loss:
             self.world.counts["answer lost"] += 1
             return
-        assert node.fleet is not None
-        replica = node.fleet.replicas.get(request.partition)
+        assert node.engine is not None
+        replica = node.engine.replicas.get(request.partition)
         if replica is None:
             return  # deleted
         epoch = replica.state.leader_epoch

@@ -166,7 +166,7 @@ async def test_a_full_disk_is_waited_for(
     assert bench.full_after == [0]  # once, before the end of what waited
     assert bench.done == [StepDone(1, 0)]
     assert bench.failures == []
-    assert len([r for r in caplog.records if "room" in r.getMessage()]) == 1
+    assert len([r for r in caplog.records if "disk space" in r.getMessage()]) == 1
 
 
 async def test_a_snapshot_does_without_room(bench: Bench) -> None:

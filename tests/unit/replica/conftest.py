@@ -67,11 +67,11 @@ class Bench:
         flusher: Flusher = self.flusher  # type: ignore[assignment]
         self.context = ReplicaContext(self.logs, flusher, self.clock, self.fatal.append)
         self.image = MetadataImage(CLUSTER)
-        around = ReplicationState(1, 1, self.image)
-        around.lease = EndlessLease(1)
+        shared = ReplicationState(1, 1, self.image)
+        shared.lease = EndlessLease(1)
         self.partitions: dict[PartitionId, Partition] = {}
         self.shell = ReplicationDriver(
-            self.context, around, None, lambda _: None, lambda p: self.partitions[p].advanced(), lambda: None
+            self.context, shared, None, lambda _: None, lambda p: self.partitions[p].advanced(), lambda: None
         )
         self._next = 1
 

@@ -28,10 +28,10 @@ async def test_a_defect_ends_the_broker_with_its_reason(
         raise KeyError("a defect")
 
     monkeypatch.setattr(bench.context, "on_fatal", lambda error: reason.done() or reason.set_result(error))
-    monkeypatch.setattr(bench.shell.fleet, part, broken)
+    monkeypatch.setattr(bench.shell.engine, part, broken)
     await bench.partition(flush_policy="os")  # is marked first
     async with asyncio.timeout(10):
-        assert (await reason).message == "replication met KeyError: 'a defect'"
+        assert (await reason).message == "replication failed with KeyError: 'a defect'"
 
 
 class Sender:
@@ -51,8 +51,8 @@ class Sender:
 
 async def test_a_frame_that_cannot_be_sent_holds_up_no_other(bench: Bench) -> None:
     sender = Sender()
-    around = ReplicationState(1, 1, Three(1).machine.image)
-    shell = ReplicationDriver(bench.context, around, sender, lambda _: None, lambda _: None, lambda: None)
+    shared = ReplicationState(1, 1, Three(1).machine.image)
+    shell = ReplicationDriver(bench.context, shared, sender, lambda _: None, lambda _: None, lambda: None)
     async with asyncio.timeout(10):
         await sender.sent.wait()
     await shell.stop(LogClosed("the test is over"))

@@ -227,7 +227,7 @@ async def test_a_lost_folder_is_damage_and_never_a_new_empty_log(tmp_path: Path)
         await manager.wait_until_serving([PartitionId(topic, 0), PartitionId(topic, 1)], 5)
     OsFileSystem().remove_tree(f"{tmp_path}/orders-0")
     async with cluster.running() as manager:
-        with pytest.raises(PartitionOffline, match="orders-0 is gone"):
+        with pytest.raises(PartitionOffline, match="orders-0 is missing"):
             manager.get(PartitionId(topic, 0))
         assert manager.get(PartitionId(topic, 1)).log_end_offset == 0
 

@@ -281,9 +281,9 @@ async def test_closing_answers_everybody(bench: Bench) -> None:
     bench.flusher.holding = True
     pending = produce(partition, [b"b"])
     partition.close("topic x was deleted")
-    bench.shell.fleet.remove(partition.id)
+    bench.shell.engine.remove(partition.id)
     bench.shell.act()
-    with pytest.raises(NotLeader, match="not known"):
+    with pytest.raises(NotLeader, match="outcome of the write is unknown"):
         await outcome(pending)
     with pytest.raises(LogClosed, match="topic x was deleted"):
         produce(partition, [b"c"])

@@ -12,7 +12,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_PAYLOAD
-from flyq.replica.core.isr import InSync, may_join, must_leave, new_high_watermark, quorum
+from flyq.replica.core.isr import IsrProposer, may_join, must_leave, new_high_watermark, quorum
 from flyq.replica.core.lease import Beat, Lease
 from flyq.replica.core.links import FRAME_BYTES, UNREACHED_SECONDS, Link
 from flyq.replica.core.messages import NONE, PartitionAck, PartitionPush, PeerFrame
@@ -305,7 +305,7 @@ def test_only_a_higher_partition_epoch_resolves_a_proposal() -> None:
     machine = metadata()
     image = apply(machine, 4, CreateTopic("t", 1, 3, {}))
     state = image.topics_by_id[4].partitions[0]
-    in_sync = InSync()
+    in_sync = IsrProposer()
     in_sync.propose(state, {1, 2}, {1: 1, 2: 1, 3: 1})
     assert in_sync.due(0.0) is in_sync.due(1.0) is not None
     assert in_sync.due(1.5) is None

@@ -76,7 +76,7 @@ def test_without_a_limit_everything_goes_at_once() -> None:
 def test_who_is_in_sync_is_never_held_back() -> None:
     bench = lagging(RATE)
     take_in(bench)
-    assert bench.around.throttle.is_exhausted(bench.now.seconds)
+    assert bench.shared.throttle.is_exhausted(bench.now.seconds)
     bench.produce("a")
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(2)] == [True]
@@ -118,16 +118,16 @@ def test_what_is_read_for_a_follower_counts_before_it_is_read() -> None:
     spend(bench, BURST - 1)
     bench.pushes(3)
     bench.ack(3, -1, -1, code=GAP, at=0)
-    assert len(bench.out.steps) == 1 and bench.around.throttle.is_exhausted(bench.now.seconds)
+    assert len(bench.out.steps) == 1 and bench.shared.throttle.is_exhausted(bench.now.seconds)
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
-    assert not bench.around.throttle.is_exhausted(bench.now.seconds + 0.01), "only what was sent is counted in the end"
+    assert not bench.shared.throttle.is_exhausted(bench.now.seconds + 0.01), "only what was sent is counted in the end"
 
 
 def spend(bench: Bench, size: int) -> None:
     """Other partitions' followers were sent that much."""
-    bench.around.throttle.wait_until(bench.now.seconds)
-    bench.around.throttle.take(size)
+    bench.shared.throttle.wait_until(bench.now.seconds)
+    bench.shared.throttle.take(size)
 
 
 def test_a_follower_that_needs_long_for_a_push_is_not_sent_all_again_and_again() -> None:
@@ -160,7 +160,7 @@ def test_a_follower_that_needs_long_for_a_push_is_not_sent_all_again_and_again()
 def test_a_follower_is_asked_again_only_when_it_has_dealt_with_what_it_was_sent() -> None:
     """Over TCP nothing is lost but with the connection: what is not answered yet waits its turn there."""
     bench = lagging(0)
-    link = bench.around.links[3] = Link(1, 1, 0.0)
+    link = bench.shared.links[3] = Link(1, 1, 0.0)
     bench.ack(3, -1, -1, code=GAP, at=0, round=1)
     bench.pushes(3)
     [frame] = link.frames([], [], bench.now.seconds)
@@ -176,7 +176,7 @@ def test_a_follower_is_asked_again_only_when_it_has_dealt_with_what_it_was_sent(
 def test_a_peer_that_has_much_to_deal_with_is_sent_no_more() -> None:
     bench = lagging(0)
     bench.run()
-    link = bench.around.links[3] = Link(1, 1, 0.0)
+    link = bench.shared.links[3] = Link(1, 1, 0.0)
     link.pushed(CATCH_UP_BYTES)
     [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(CATCH_UP_BYTES))], [], bench.now.seconds)
     bench.pushes(3)
@@ -194,7 +194,7 @@ def test_what_somebody_waits_for_takes_no_room_from_who_catches_up(monkeypatch: 
     monkeypatch.setattr(links, "CATCH_UP_BYTES", MIB)
     bench = lagging(0)
     bench.run()
-    link = bench.around.links[3] = bench.around.links[2] = Link(1, 1, 0.0)
+    link = bench.shared.links[3] = bench.shared.links[2] = Link(1, 1, 0.0)
     bench.produce("a" * 2 * MIB)
     bench.run()
     assert sum(len(push.data) for push in bench.pushes(2)) > 2 * MIB and link.has_room()
@@ -210,16 +210,16 @@ def test_what_somebody_waits_for_takes_no_room_from_who_catches_up(monkeypatch: 
 def test_a_follower_that_is_gone_is_looked_after_only_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker may lead thousands of partitions, and ticks 40 times a second."""
     bench = Bench(1, "os")
-    fleet = ReplicationEngine(bench.around, bench.now)
-    replica = fleet.add(bench.log, bench.state, 2, bench.now)
+    engine = ReplicationEngine(bench.shared, bench.now)
+    replica = engine.add(bench.log, bench.state, 2, bench.now)
     looks: list[float] = []
     next_due = replica.next_due
     monkeypatch.setattr(replica, "next_due", lambda: looks.append(bench.now.seconds) or next_due())
     for _ in range(400):
-        for partition, step in fleet.take(bench.now).steps:
-            fleet.step_done(partition, step, perform(bench.log, bench.manager, step, 0), bench.now)
+        for partition, step in engine.take(bench.now).steps:
+            engine.step_done(partition, step, perform(bench.log, bench.manager, step, 0), bench.now)
         bench.now = Now(bench.now.seconds + 0.025, bench.now.wall_ms)
-        fleet.tick(bench.now)
+        engine.tick(bench.now)
     assert 10 / RESEND_SECONDS <= len(looks) <= 3 * 10 / RESEND_SECONDS
 
 
@@ -237,7 +237,7 @@ def test_partitions_that_wait_for_the_throttle_look_one_after_the_other() -> Non
     link, due = Link(1, 1, 0.0), []
     for _ in range(3):
         bench = Bench(1, "os", catch_up=1024 * MIB)
-        bench.around.links[3] = link
+        bench.shared.links[3] = link
         bench.show(isr=(1, 2), partition_epoch=9)
         bench.produce("a")
         bench.run()
@@ -281,4 +281,4 @@ async def test_the_setting_reaches_the_replicas(tmp_path: Path) -> None:
     )
     async with Broker(config) as broker:
         shell = broker.core._partitions.shell
-        assert shell is not None and shell.around.limits.catch_up_bytes_per_second == RATE
+        assert shell is not None and shell.shared.limits.catch_up_bytes_per_second == RATE

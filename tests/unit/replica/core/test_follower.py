@@ -354,35 +354,35 @@ def test_a_push_that_comes_before_its_log_is_open_is_judged_as_soon_as_it_is(
     bench: Bench, epoch: int, code: int
 ) -> None:
     """The leader of a new topic may know of it first; its first records do not wait until it asks again."""
-    fleet = ReplicationEngine(bench.around, bench.now)
+    engine = ReplicationEngine(bench.shared, bench.now)
     push = PartitionPush(*TP, epoch, 0, -1, -1, 0, 0, 0, 0, 0)
-    fleet.received(PeerFrame(1, 1, 1, 0, (push,)), bench.now)
+    engine.received(PeerFrame(1, 1, 1, 0, (push,)), bench.now)
     assert not bench.acks()
-    fleet.add(bench.log, bench.state, 2, bench.now)
+    engine.add(bench.log, bench.state, 2, bench.now)
     assert [ack.code for ack in bench.acks()] == [code]
 
 
 def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> None:
     """I18."""
     payload = bytearray(1000)
-    fleet = ReplicationEngine(bench.around, bench.now)
+    engine = ReplicationEngine(bench.shared, bench.now)
 
     def push(topic_id: int, size: int = 0) -> None:
         data = memoryview(payload)[:size]
         early = PartitionPush(topic_id, 0, 1, 0, -1, -1, 0, 0, 0, 0, 0, data, memoryview(payload)[:0])
-        fleet.received(PeerFrame(1, 1, 1, 0, (early,)), bench.now)
+        engine.received(PeerFrame(1, 1, 1, 0, (early,)), bench.now)
 
     push(TP.topic_id, size=10)
     for topic_id in range(100, 100 + MAX_EARLY):
         push(topic_id)
     payload.append(0)  # a buffer that somebody looks at cannot grow
     push(TP.topic_id)
-    fleet.add(bench.log, bench.state, 2, bench.now)
+    engine.add(bench.log, bench.state, 2, bench.now)
     assert not bench.acks()
-    fleet.remove(TP)
-    fleet.tick(Now(bench.now.seconds + SWEEP_SECONDS, bench.now.wall_ms))
+    engine.remove(TP)
+    engine.tick(Now(bench.now.seconds + SWEEP_SECONDS, bench.now.wall_ms))
     push(TP.topic_id)
-    fleet.add(bench.log, bench.state, 2, bench.now)
+    engine.add(bench.log, bench.state, 2, bench.now)
     assert len(bench.acks()) == 1
 
 
@@ -390,14 +390,14 @@ def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> N
 def test_a_push_that_comes_while_a_new_log_is_marked_unflushed_is_judged_right_after(kept_by_fleet: bool) -> None:
     """Found by a benchmark: the first records of a new topic with flush.policy=os waited for half a second."""
     bench = Bench(2, "os")
-    fleet = ReplicationEngine(bench.around, bench.now)
+    engine = ReplicationEngine(bench.shared, bench.now)
     frame = PeerFrame(1, 1, 1, 0, (PartitionPush(*TP, 1, 0, -1, -1, 0, 0, 0, 0, 0),))
     if kept_by_fleet:
-        fleet.received(frame, bench.now)
-    replica = fleet.add(bench.log, bench.state, 2, bench.now)
+        engine.received(frame, bench.now)
+    replica = engine.add(bench.log, bench.state, 2, bench.now)
     assert isinstance(replica.store.busy, MarkUnflushed)
     if not kept_by_fleet:
-        fleet.received(frame, bench.now)
+        engine.received(frame, bench.now)
     assert not bench.acks()
-    fleet.step_done(TP, replica.store.busy, None, bench.now)
+    engine.step_done(TP, replica.store.busy, None, bench.now)
     assert [ack.code for ack in bench.acks()] == [OK]

@@ -51,9 +51,9 @@ def test_acks_all_waits_for_the_disks_of_the_isr(bench: Bench) -> None:
 def test_acks_one_waits_for_the_own_disk_and_needs_the_lease(bench: Bench) -> None:
     with pytest.raises(LeaseExpired):
         bench.produce("a", 1)
-    beat = bench.around.lease.beat(bench.now.seconds, 0)
+    beat = bench.shared.lease.beat(bench.now.seconds, 0)
     assert beat is not None
-    bench.around.lease.answered(beat.number)
+    bench.shared.lease.answered(beat.number)
     bench.produce("a", 1)
     assert bench.answers() == {}
     bench.run()
@@ -174,7 +174,7 @@ def test_l3_what_was_just_appended_is_pushed_as_it_is(bench: Bench) -> None:
     bench.run()
     [two], [three] = bench.pushes(2), bench.pushes(3)
     assert two.data is three.data and len(two.data)
-    assert bench.around.tails.size == 0  # everybody was sent it
+    assert bench.shared.tails.size == 0  # everybody was sent it
     bench.ack(2, -1, -1, code=GAP, at=0)
     [again] = bench.pushes(2)
     assert bytes(again.data) == bytes(two.data) and again.data is not two.data
@@ -352,7 +352,7 @@ def test_f6_a_push_from_the_start_says_which_producers_stood_there(bench: Bench)
 def test_f6_every_push_from_the_start_says_which_producers_stood_there(bench: Bench) -> None:
     """P5: also to a follower of which nothing is asked anew, with and without records."""
     bench.commit(FenceBroker(2, 1))  # so that it does not join
-    bench.around.image = bench.machine.image
+    bench.shared.image = bench.machine.image
     bench.show(isr=(1, 3), partition_epoch=5)
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
@@ -409,9 +409,9 @@ def test_c2_a_new_leader_does_not_know_the_end_yet(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.show(leader_epoch=2)
-    beat = bench.around.lease.beat(bench.now.seconds, 0)
+    beat = bench.shared.lease.beat(bench.now.seconds, 0)
     assert beat is not None
-    bench.around.lease.answered(beat.number)
+    bench.shared.lease.answered(beat.number)
     leader = bench.replica.leader
     assert leader.check_fetch(1, 2, -1) == 0
     with pytest.raises(NotAvailable):
@@ -454,11 +454,11 @@ def test_a_failed_flush_ends_the_process(bench: Bench) -> None:
 def test_what_a_follower_was_sent_before_it_took_part_is_sent_again_at_its_first_word() -> None:
     """B1: until then it drops everything; the leader has known of its new life for longer."""
     bench = Bench(1)
-    fleet = ReplicationEngine(bench.around, bench.now)
-    bench.replica = fleet.add(bench.log, bench.state, 2, bench.now)
+    engine = ReplicationEngine(bench.shared, bench.now)
+    bench.replica = engine.add(bench.log, bench.state, 2, bench.now)
     bench.run()
     assert bench.pushes(2)
     for seq, sent_again in ((1, 1), (2, 0)):
-        fleet.received(PeerFrame(2, 1, seq, 0), bench.now)
+        engine.received(PeerFrame(2, 1, seq, 0), bench.now)
         bench.settle()
         assert len(bench.pushes(2)) == sent_again

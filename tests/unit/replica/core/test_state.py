@@ -8,11 +8,11 @@ from flyq.storage.producers.evictions import EVICTION_LEVEL
 
 def test_one_older_broker_prevents_producer_eviction() -> None:
     machine = MetadataMachine("c")
-    around = ReplicationState(1, 1, machine.image)
+    shared = ReplicationState(1, 1, machine.image)
     allowed = []
     for broker, level in ((1, EVICTION_LEVEL), (2, EVICTION_LEVEL - 1)):
         register = RegisterBroker(broker, 1, bytes(8), {}, tried=[(1, bytes(8))], level=level)
         machine.apply(broker, encode_command(register))
-        around.set_image(machine.image)
-        allowed.append(around.may_evict_producers)
+        shared.set_image(machine.image)
+        allowed.append(shared.may_evict_producers)
     assert allowed == [True, False]

@@ -229,7 +229,7 @@ async def test_a_full_disk_is_told_and_waited_for(
         with monkeypatch.context() as patch:
             patch.setattr(cleaner.CompactionPass, "_check_room", full)
             await broker.round()
-        assert "compaction of t-0: no room" in caplog.text
+        assert "compaction of t-0 failed: no room" in caplog.text
         await broker.round()  # left alone for a while
         assert manager.compactor.passes == 0
         assert held(partition) == before

@@ -22,7 +22,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_PEER_CALL_BYTES, MAX_PEER_CALLS, MAX_PEER_PAYLOAD
 from flyq.replica.core.messages import PartitionPush, PeerFrame
-from flyq.replica.peers.calls import CallsUnderWay, Method, Quota
+from flyq.replica.peers.calls import InFlightCalls, Method, Quota
 from flyq.replica.peers.network import PeerNetwork
 from flyq.replica.peers.wire import PeerKind, encode_message
 from tests.support.local_peers import LocalPeers
@@ -250,7 +250,7 @@ async def test_frames_arrive_in_order(wires: Wires) -> None:
 
 
 async def test_a_frame_in_anothers_name_is_refused(wires: Wires) -> None:
-    with pytest.raises(InvalidRequest, match="broker 3 came from broker 1"):
+    with pytest.raises(InvalidRequest, match="sender id 3 came from broker 1"):
         wires.brokers[2].network.peer_message(1, b"".join(parts_of(frame(3))))
 
 
@@ -283,7 +283,7 @@ async def test_only_the_peer_that_was_asked_can_answer(wires: Wires) -> None:
 
 
 async def test_calls_under_way_are_bounded(wires: Wires) -> None:
-    calls = CallsUnderWay(asyncio.get_running_loop().create_future)
+    calls = InFlightCalls(asyncio.get_running_loop().create_future)
     begun = [calls.begin(2, 10)[0] for _ in range(MAX_PEER_CALLS)]
     with pytest.raises(BrokerBusy):
         calls.begin(2, 0)
