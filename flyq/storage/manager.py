@@ -29,7 +29,6 @@ from flyq.storage.datadir.directory import (
     set_folder_aside,
     translated,
 )
-from flyq.storage.datadir.directory_names import choose_names
 from flyq.storage.datadir.incarnation import BrokerLife
 from flyq.storage.datadir.inventory import open_manifest, own_identities, take_inventory
 from flyq.storage.datadir.manifest import Manifest
@@ -37,6 +36,7 @@ from flyq.storage.datadir.metadata_index import write_metadata_index
 from flyq.storage.datadir.open_report import OpenReport, Wanted
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
 from flyq.storage.datadir.recovery_points import RecoveryPoints
+from flyq.storage.files.directory_names import choose_names
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.files.log_types import RecoveryPoint

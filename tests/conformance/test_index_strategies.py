@@ -50,7 +50,7 @@ def log(name: str, tmp_path: Path) -> Log:
 
 
 def entries(log: Log) -> list[tuple[bytes, bytes]]:
-    return [segment.index.raw() for segment in log._segments]
+    return [segment.index.raw() for segment in log._segments.all]
 
 
 def rebuilt(segment: Segment, config: TopicConfig) -> tuple[bytes, bytes]:
@@ -82,7 +82,7 @@ def test_there_are_entries_and_not_more_than_batches(log: Log) -> None:
 
 
 def test_the_same_bytes_give_the_same_entries(log: Log) -> None:
-    assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments]
+    assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments.all]
 
 
 @pytest.mark.parametrize("clean", [True, False])
@@ -101,7 +101,7 @@ def test_after_a_truncation(log: Log, cut: int) -> None:
     log.begin_epoch(2)
     fill(log, 300, start_time=NOW + 10 * cut)
     check_dense(log)
-    assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments]
+    assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments.all]
     check_dense(reopen(log))
 
 
@@ -127,4 +127,4 @@ def test_times_that_do_not_rise_and_large_batches(name: str, tmp_path: Path) -> 
         found = log.read(offset, 1, FAR)
         assert found is not None and found.start_offset == offset - offset % 3
     assert log.offset_for_timestamp(NOW - 100, FAR) == (0, NOW)
-    assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments]
+    assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments.all]

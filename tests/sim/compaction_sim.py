@@ -552,7 +552,7 @@ class CompactionSim:
         return next(found, -1e9)
 
     def index_problem(self) -> str:
-        for segment in self.log._segments:
+        for segment in self.log._segments.all:
             try:
                 offsets, _ = segment.index.raw()
             except IndexDamaged:

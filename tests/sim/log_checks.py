@@ -72,7 +72,7 @@ def fitting(batches: Sequence[ModelBatch], limit: int) -> list[ModelBatch]:
 
 def check_indexes(log: Log, model: LogModel) -> None:
     """Every entry points at the batch that it names; every time entry is true."""
-    for segment in log._segments:
+    for segment in log._segments.all:
         if segment.base_offset < model.first:
             continue  # the log starts within this segment: what is below its start is not in the model
         held = [batch for batch in model.batches if segment.base_offset <= batch.base < segment.next_offset]

@@ -15,8 +15,8 @@ import pytest
 
 from flyq.storage.compaction import record_filter, swap
 from flyq.storage.compaction.record_filter import CompactionFilter
-from flyq.storage.log import log_compact
-from flyq.storage.log.log_compact import LogCompact
+from flyq.storage.log import log as log_module
+from flyq.storage.log.log import Log
 from flyq.storage.segment.segment import Segment
 from tests.sim.compaction_sim import CompactionSim
 from tests.sim.run_storage import STEPS, run_seed
@@ -77,15 +77,15 @@ def _no_horizon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _tombstones_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_compact, "expired_below", lambda marks, config, now_ms: 2**40)
+    monkeypatch.setattr(log_module, "expired_below", lambda marks, config, now_ms: 2**40)
 
 
 def _no_batches_of_producers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_compact, "windows", lambda rows: frozenset())
+    monkeypatch.setattr(log_module, "windows", lambda rows: frozenset())
 
 
 def _no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LogCompact, "_promise", nothing)
+    monkeypatch.setattr(Log, "_commit_swap", nothing)
 
 
 def _nothing_behind_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -81,8 +81,8 @@ def nothing(*_: object, **__: object) -> None:
         ("flyq.storage.segment.active_index.ActiveIndex.drop_from", "log"),
         ("flyq.storage.producers.snapshot.fold", "log"),  # P2
         ("flyq.storage.log.recovery.drop_snapshots", "log"),  # P2
-        ("flyq.storage.log.log_cut.prepare_reset", "log"),  # F6
-        ("flyq.storage.log.log_append.LogAppend._write_producers", "log"),  # P2
+        ("flyq.storage.log.log.prepare_reset", "log"),  # F6
+        ("flyq.storage.log.log.Log._write_producers", "log"),  # P2
         ("flyq.storage.manager.LogManager.mark_unflushed", "manager"),  # B3
         ("flyq.storage.datadir.manifest.Manifest.strike", "manager"),  # B1
         ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3

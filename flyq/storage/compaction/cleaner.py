@@ -22,8 +22,7 @@ from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.compaction.strategy import fits
 from flyq.storage.compaction.swap_writer import SwapWriter
 from flyq.storage.files.failures import storage_error
-from flyq.storage.log.recovered import epoch_check
-from flyq.storage.segment.epochs import LeaderEpochCache
+from flyq.storage.segment.epochs import LeaderEpochCache, epoch_check
 from flyq.storage.segment.scan import Damage, scan
 from flyq.storage.segment.segment import Segment, corrupt
 

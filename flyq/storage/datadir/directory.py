@@ -14,8 +14,8 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem, FolderLock
 from flyq.model.errors import CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
-from flyq.storage.datadir.directory_names import NEW_SUFFIX, PARTITION_NAME, TEMPORARY_NAME, removed_name, with_suffix
 from flyq.storage.files.checked_file import read_checked, write_checked
+from flyq.storage.files.directory_names import NEW_SUFFIX, PARTITION_NAME, TEMPORARY_NAME, removed_name, with_suffix
 from flyq.storage.files.failures import DISK_FULL_ADVICE, is_full
 from flyq.storage.files.identity import META_FILE as PARTITION_META
 from flyq.storage.segment.torn_tail import CUT_SUFFIX

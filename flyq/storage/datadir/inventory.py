@@ -9,8 +9,8 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, ForeignFolder
 from flyq.model.ids import PartitionId
 from flyq.storage.datadir.directory import check_folder_meta, partition_folders, set_folder_aside, write_folder_meta
-from flyq.storage.datadir.directory_names import qualified_name
 from flyq.storage.datadir.manifest import REBUILD_FILE, Manifest
+from flyq.storage.files.directory_names import qualified_name
 from flyq.storage.files.identity import PartitionIdentity, read_identity
 
 

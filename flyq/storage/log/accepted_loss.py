@@ -17,7 +17,7 @@ from flyq.model.errors import CorruptLog, CorruptState
 from flyq.model.limits import MIB
 from flyq.storage.log.log import Log
 from flyq.storage.log.log_state import LogState, read_state, write_state
-from flyq.storage.log.recovered import segment_bases
+from flyq.storage.log.segments import segment_bases
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 from flyq.storage.segment.torn_tail import CUT_SUFFIX
 

@@ -12,6 +12,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState
 from flyq.storage.files.checked_file import encode_checked, read_checked, write_checked
 from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.segment.epochs import EpochEntry
 
 STATE_FILE = "log.state"
 _KIND = b"FQLS"
@@ -25,7 +26,7 @@ class LogState(msgspec.Struct, frozen=True):
     at `active_base` (for segment.ms), 0 = none yet. `start_learned`: the leader epoch in which log_start_offset was
     last raised (F5). `tombstone_horizon`: highest offset below which tombstones are removed (S8); `restart_epoch` and
     `restart_generation` name the leader's state for which this copy was last begun anew (F6). `compacted_to`: a pass of
-    compaction has seen everything below; `marks` say when (see `compaction_choice`). A pending swap puts one compacted
+    compaction has seen everything below; `marks` say when (see `strategy`). A pending swap puts one compacted
     segment, which begins at `swap_base`, in the place of those up to `pending_offset`."""
 
     log_start_offset: int = 0
@@ -73,3 +74,25 @@ def read_state(fs: FileSystem, folder: str) -> LogState:
     if state.pending not in (NOTHING, TRUNCATE, RESET, SWAP):
         raise CorruptState(f"{path} names the unknown step {state.pending!r}")
     return state
+
+
+def reset_state(state: LogState, offset: int, previous_epoch: int) -> LogState:
+    """The state of a log that is being reset to `offset`."""
+    return LogState(
+        log_start_offset=offset,
+        start_epoch=previous_epoch,
+        recovery_offset=offset,
+        high_watermark=offset,
+        high_watermark_epoch=max(previous_epoch, 0),
+        generation=state.generation + 1,
+        active_base=offset,
+        pending=RESET,
+        pending_offset=offset,
+    )
+
+
+def reset_epochs(state: LogState) -> tuple[EpochEntry, ...]:
+    """Epoch entries of an empty log: the epoch before its start, if known."""
+    if state.start_epoch < 0 or state.log_start_offset == 0:
+        return ()
+    return (EpochEntry(state.start_epoch, state.log_start_offset - 1),)

@@ -19,14 +19,12 @@ from flyq.model.topic_config import TopicConfig
 from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, put_in_place
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport
-from flyq.storage.log.log_change import mark_deleted
-from flyq.storage.log.log_cut import drop_files, finish_reset, reset_epochs
-from flyq.storage.log.log_state import NOTHING, RESET, SWAP, TRUNCATE, LogState, read_state, write_state
-from flyq.storage.log.recovered import Recovered, epoch_check, segment_bases
+from flyq.storage.log.log_state import NOTHING, RESET, SWAP, TRUNCATE, LogState, read_state, reset_epochs, write_state
+from flyq.storage.log.segments import drop_files, finish_reset, mark_deleted, segment_bases
 from flyq.storage.producers.snapshot import RESET_FILE, drop_snapshots, finish_reset_snapshot, restore, snapshot_offsets
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
-from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache
+from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache, epoch_check
 from flyq.storage.segment.index_format import OFFSETS
 from flyq.storage.segment.index_strategy import choice_of_log
 from flyq.storage.segment.refill import refill
@@ -34,6 +32,16 @@ from flyq.storage.segment.scan import BASE, EPOCH, Damage, scan
 from flyq.storage.segment.sealed_index import read_footer
 from flyq.storage.segment.segment import DELETED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, Segment, corrupt, stem_of
 from flyq.storage.segment.torn_tail import good_behind, keep_tail
+
+
+class Recovered(msgspec.Struct):
+    """A log as it was found, after repairs."""
+
+    state: LogState
+    epochs: LeaderEpochCache
+    segments: tuple[Segment, ...]
+    report: RecoveryReport
+    producers: ProducerTable
 
 
 class Recovery:

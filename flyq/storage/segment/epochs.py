@@ -7,12 +7,14 @@ held against it (S5). Readers in other threads see one immutable state or the ne
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Callable
 from itertools import pairwise
 from typing import NamedTuple
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, FencedLeaderEpoch
 from flyq.storage.files.checked_file import read_checked, write_checked
+from flyq.storage.segment.scan import BASE, EPOCH, Fields
 
 EPOCH_FILE = "leader-epochs"
 _KIND = b"FQLE"
@@ -152,3 +154,18 @@ _State = tuple[tuple[int, ...], tuple[int, ...], tuple[EpochEntry, ...]]
 
 def _freeze(entries: tuple[EpochEntry, ...]) -> _State:
     return tuple(entry.start for entry in entries), tuple(entry.epoch for entry in entries), entries
+
+
+def epoch_check(epochs: LeaderEpochCache) -> Callable[[Fields], str]:
+    """Every batch must have the epoch that the epoch file names for its offset (S1)."""
+    known, end = UNKNOWN_EPOCH, -1
+
+    def check(fields: Fields) -> str:
+        nonlocal known, end
+        if fields[BASE] >= end:
+            known, end = epochs.span(fields[BASE])
+        if known in (fields[EPOCH], UNKNOWN_EPOCH):
+            return ""
+        return f"leader epoch {fields[EPOCH]}, the epoch file has {known}"
+
+    return check

@@ -190,7 +190,7 @@ async def test_an_index_that_is_rebuilt_holds_up_no_flush() -> None:
             await client.admin.alter_topics({"t": {"set": {"index.strategy": "per-batch"}}})
             log = only_partition(broker).log
             assert log.stale_segments()
-            built: Callable[..., object] = type(log._segments[0]).built_index
+            built: Callable[..., object] = type(log._segments.all[0]).built_index
             held, free = threading.Event(), threading.Event()
 
             def slow(segment: object, *rest: object) -> object:
@@ -199,7 +199,7 @@ async def test_an_index_that_is_rebuilt_holds_up_no_flush() -> None:
                 return built(segment, *rest)
 
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(type(log._segments[0]), "built_index", slow)
+                patch.setattr(type(log._segments.all[0]), "built_index", slow)
                 reindexing = asyncio.ensure_future(manager_of(broker).housekeeping())
                 await asyncio.to_thread(held.wait, 30)
                 async with asyncio.timeout(10):

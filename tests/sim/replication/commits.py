@@ -106,12 +106,12 @@ class Commits(Copies):
         for partition, replica in node.engine.replicas.items():
             log, role = replica.store.log, replica.role
             shadow = near.get(partition) or self.shadow(node.id, partition)
-            flushed, start = log._flushed, log._start
+            flushed, start = log._flushed, log._range.start
             if flushed > shadow.flushed_seen and log is shadow.log and replica.damage is None:
                 self._flushed(node, partition, log, shadow)
             if (
                 shadow.log is log
-                and log._end == shadow.end
+                and log._range.end == shadow.end
                 and log._state.generation == shadow.generation
                 and start == shadow.start
             ):
@@ -120,7 +120,7 @@ class Commits(Copies):
                     if role is not None and role.matched > start and (role, role.matched) != shadow.checked:
                         self._follows(node, partition, role, shadow)
                     continue
-                if role is shadow.led and log._high_watermark == shadow.leader_watermark[1] <= log._end:
+                if role is shadow.led and log._high_watermark == shadow.leader_watermark[1] <= log._range.end:
                     continue
             if node.log(partition) is not log or log.closed:
                 continue

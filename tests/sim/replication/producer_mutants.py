@@ -12,10 +12,9 @@ from flyq.metadata.controller import cluster, controller
 from flyq.model.errors import FencedProducer, FlyqError, OutOfOrderSequence, UnknownProducer
 from flyq.replica.core.outputs import Answer
 from flyq.replica.core.produce import Produce
-from flyq.storage.log import log_append, recovery
-from flyq.storage.log.log_append import LogAppend
-from flyq.storage.log.log_core import LogCore
-from flyq.storage.log.log_cut import LogCut
+from flyq.storage.log import log as log_module
+from flyq.storage.log import recovery
+from flyq.storage.log.log import Log
 from flyq.storage.producers import state as producer_state
 from flyq.storage.producers.evictions import EvictedProducers
 from flyq.storage.producers.sequence_check import judge
@@ -49,7 +48,7 @@ def p1_epochs_are_given_twice() -> Patches:
 @mutant
 def p2_followers_do_not_fold() -> Patches:
     """P2: only a leader's appends change what is known of producers."""
-    append = LogAppend.append_stamped
+    append = Log.append_stamped
 
     def forget(self: Any, *args: Any) -> Any:
         kept, self.producers = self.producers, ProducerTable()
@@ -58,14 +57,14 @@ def p2_followers_do_not_fold() -> Patches:
         finally:
             self.producers = kept
 
-    yield LogAppend, "append_stamped", forget
+    yield Log, "append_stamped", forget
 
 
 @mutant
 def p2_a_cut_takes_nothing_back() -> Patches:
     """P2, F5: producers stay as they are when the log is cut."""
-    cut = LogCut._truncate
-    yield LogCut, "_truncate", lambda self, kept, dropped, fresh, _: cut(self, kept, dropped, fresh, self.producers)
+    cut = Log._truncate
+    yield Log, "_truncate", lambda self, kept, dropped, fresh, _: cut(self, kept, dropped, fresh, self.producers)
 
 
 @mutant
@@ -90,15 +89,15 @@ def p2_a_start_knows_snapshots_alone() -> Patches:
 @mutant
 def f6_a_new_copy_knows_nobody() -> Patches:
     """F6, P2: a follower that begins anew does not take over the leader's snapshot."""
-    reset = LogCut.reset_to
-    yield LogCut, "reset_to", lambda self, offset, *, producers=(), **more: reset(self, offset, **more)
+    reset = Log.reset_to
+    yield Log, "reset_to", lambda self, offset, *, producers=(), **more: reset(self, offset, **more)
 
 
 @mutant
 def f6_a_new_copy_is_told_what_is_left() -> Patches:
     """F6, P2: the leader tells of producers what its newest windows still have of it (found by seed 20422)."""
 
-    def left(self: LogCore, start: int) -> Any:
+    def left(self: Log, start: int) -> Any:
         rows = []
         for number, epoch, idle, window in self.producers.rows(self._now_ms()):
             size = producer_state.ENTRY_SIZE
@@ -108,7 +107,7 @@ def f6_a_new_copy_is_told_what_is_left() -> Patches:
                 rows.append((number, epoch, idle, below))
         return rows
 
-    yield LogCore, "producer_rows", left
+    yield Log, "producer_rows", left
 
 
 def _taken(*errors: type[FlyqError]) -> Any:
@@ -130,26 +129,26 @@ def p3_copies_are_appended() -> Patches:
     def again(table: Any, batches: Any, now_ms: int, may_evict: bool) -> None:
         judge(table, batches, now_ms, may_evict)
 
-    yield log_append, "judge", again
+    yield log_module, "judge", again
 
 
 @mutant
 def p3_gaps_are_taken() -> Patches:
     """P3: a batch is appended though one before it is missing."""
-    yield log_append, "judge", _taken(OutOfOrderSequence)
+    yield log_module, "judge", _taken(OutOfOrderSequence)
 
 
 @mutant
 def p3_old_epochs_are_taken() -> Patches:
     """P3: a producer that was fenced goes on."""
-    yield log_append, "judge", _taken(FencedProducer)
+    yield log_module, "judge", _taken(FencedProducer)
 
 
 @mutant
 def p3_unknown_producers_are_taken() -> Patches:
     """P3: a producer of which nothing is known may begin anywhere. With all else in order nobody notices but who was
     forgotten (P4)."""
-    yield log_append, "judge", _taken(UnknownProducer)
+    yield log_module, "judge", _taken(UnknownProducer)
 
 
 @mutant
@@ -220,7 +219,7 @@ def p4_sequences_end() -> Patches:
                 raise OutOfOrderSequence
         return judge(table, batches, now_ms, may_evict)
 
-    yield log_append, "judge", stuck
+    yield log_module, "judge", stuck
 
 
 @mutant
@@ -255,4 +254,4 @@ def p3_evicted_producers_are_accepted() -> Patches:
             return None
         return judge(table, batches, now_ms, may_evict)
 
-    yield log_append, "judge", accept
+    yield log_module, "judge", accept

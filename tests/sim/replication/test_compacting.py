@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.storage.log import log_compact
+from flyq.storage.log import log as log_module
 from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST
 
@@ -28,7 +28,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 
 def test_last_batches_of_producers_are_missed_when_they_go(monkeypatch: pytest.MonkeyPatch) -> None:
     """S8, P2."""
-    monkeypatch.setattr(log_compact, "windows", lambda rows: frozenset())
+    monkeypatch.setattr(log_module, "windows", lambda rows: frozenset())
     with pytest.raises(AssertionError, match=r"I1[23]"):
         for seed in range(20_000, 20_060):
             run_seed(seed, compact=True)

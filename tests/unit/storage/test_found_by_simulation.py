@@ -54,7 +54,7 @@ def test_no_index_entry_is_left_behind_a_truncation(fs: SimFileSystem) -> None:
         append(log, NOW, NOW)
     log.truncate_to(5)
     log.roll()
-    offsets, _ = log._segments[0].index.raw()
+    offsets, _ = log._segments.all[0].index.raw()
     assert [relative for relative, _ in OFFSET_ENTRY.iter_unpack(offsets)] == [0, 2]
     assert log.log_end_offset == 4
 

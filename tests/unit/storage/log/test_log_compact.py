@@ -204,7 +204,7 @@ def test_a_lost_state_file_forgets_no_horizon(log: Log, fs: SimFileSystem) -> No
 def test_a_swap_that_was_promised_is_done_by_the_next_start(log: Log, fs: SimFileSystem) -> None:
     fill(log)
     _, _, prepared = prepared_of(log)
-    log._promise(prepared)
+    log._commit_swap(prepared)
     fs.kill()
     found = opened(fs)
     assert [s.base_offset for s in found.segments][:2] == [0, prepared.segment.next_offset]

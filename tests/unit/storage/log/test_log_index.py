@@ -54,7 +54,7 @@ def test_in_pages(log: Log) -> None:
 
 
 def test_a_missing_and_a_damaged_file(log: Log) -> None:
-    first, second = log._segments[:2]
+    first, second = log._segments.all[:2]
     FS.unlink(first.stem + OFFSETS.suffix)
     damaged = Path(second.stem + TIMES.suffix)
     damaged.write_bytes(bytes([damaged.read_bytes()[0] ^ 1]) + damaged.read_bytes()[1:])
@@ -72,7 +72,7 @@ def test_a_missing_and_a_damaged_file(log: Log) -> None:
 
 
 def test_what_is_found_wrong_is_built_anew(log: Log) -> None:
-    segment = log._segments[1]
+    segment = log._segments.all[1]
     right = segment.index.raw()
     replaced(segment, OFFSETS.entry.pack(1, 5), b"")
     [fault], _ = log.verify_indexes(0, ALL)
@@ -87,14 +87,14 @@ def test_what_is_found_wrong_is_built_anew(log: Log) -> None:
     [((1, 5), "no batch begins at offset 1, byte 5"), ((10**6, 10**7), "offset 1000000, byte 10000000")],
 )
 def test_entries_that_name_no_batch(log: Log, entry: tuple[int, int], said: str) -> None:
-    segment = log._segments[0]
+    segment = log._segments.all[0]
     replaced(segment, OFFSETS.entry.pack(*entry), b"")
     assert said in index_fault(segment)
 
 
 def test_times_that_promise_too_much(log: Log) -> None:
-    segment = log._segments[0]
-    _, positions = segment.built_index(log._choice).raw()
+    segment = log._segments.all[0]
+    _, positions = segment.built_index(log._indexes.choice).raw()
     relative = TIMES.entry.unpack_from(positions, len(positions) - TIMES.entry.size)[1]
     replaced(segment, b"", TIMES.entry.pack(NOW, relative))
     assert "newer than it says" in index_fault(segment)
@@ -108,7 +108,7 @@ def test_another_strategy_leaves_gaps_until_it_is_built(log: Log) -> None:
     log.apply_config(config(index_strategy="per-batch"))
     state = log.index_state()
     assert [(gap.base_offset, gap.next_offset) for gap in state.gaps] == [
-        (segment.base_offset, segment.next_offset) for segment in log._segments
+        (segment.base_offset, segment.next_offset) for segment in log._segments.all
     ]
     assert {gap.reason for gap in state.gaps} == {"it was built by sparse-bytes:256, not by per-batch"}
     assert state.since_ms == NOW and state.built_ms == -1
@@ -162,7 +162,7 @@ def test_without_room_for_a_new_segment_the_newest_one_is_stale(log: Log, monkey
 
 def test_rebuilding_on_request(log: Log) -> None:
     sealed = len(log.segments) - 1
-    before = [segment.index.raw() for segment in log._segments]
+    before = [segment.index.raw() for segment in log._segments.all]
     assert log.rebuild_indexes() == sealed
     steps = 0
     while log.stale_segments():
@@ -171,7 +171,7 @@ def test_rebuilding_on_request(log: Log) -> None:
         assert log.reindex_step() == (steps < sealed - 1)
         steps += 1
     assert steps == sealed
-    assert [segment.index.raw() for segment in log._segments] == before
+    assert [segment.index.raw() for segment in log._segments.all] == before
 
 
 def test_a_segment_that_was_cut_has_its_index_already(log: Log) -> None:
@@ -181,8 +181,8 @@ def test_a_segment_that_was_cut_has_its_index_already(log: Log) -> None:
 
 
 def test_without_room_it_is_in_memory_and_said(log: Log) -> None:
-    segment = log._segments[0]
-    segment.index = segment.built_index(log._choice)
+    segment = log._segments.all[0]
+    segment.index = segment.built_index(log._indexes.choice)
     assert isinstance(segment.index, ActiveIndex)
     assert log.index_state().gaps[0].reason == "its files could not be written; it is in memory"
     log.reindex_step(9)
@@ -190,7 +190,7 @@ def test_without_room_it_is_in_memory_and_said(log: Log) -> None:
 
 
 def test_a_damaged_log_is_not_an_index_fault(log: Log) -> None:
-    path = Path(log._segments[0].path)
+    path = Path(log._segments.all[0].path)
     data = bytearray(path.read_bytes())
     data[100] ^= 1
     path.write_bytes(data)

@@ -10,7 +10,7 @@ import pytest
 from flyq.host.clock import ManualClock
 from flyq.model.errors import CorruptLog, LogClosed
 from flyq.model.limits import MIB
-from flyq.storage.log import log_read
+from flyq.storage.log import log as log_module
 from flyq.storage.log.log import Log
 from flyq.storage.segment.epochs import EpochEntry
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
@@ -56,8 +56,8 @@ def test_a_flipped_bit_anywhere(fs: SimFileSystem, log: Log, at: int) -> None:
 
 def test_a_file_that_is_gone_or_lacks_its_end(fs: SimFileSystem, log: Log) -> None:
     first, second = log.segments[:2]
-    log._segments[0].retire()  # closes it: an open file can still be read
-    log._segments[0].retired = False
+    log._segments.all[0].retire()  # closes it: an open file can still be read
+    log._segments.all[0].retired = False
     fs.unlink(stem_of(FOLDER, first.base_offset) + LOG_SUFFIX)
     file = fs.open_append(stem_of(FOLDER, second.base_offset) + LOG_SUFFIX)
     file.truncate(second.size // 2)
@@ -93,13 +93,13 @@ CHANGES: dict[str, Callable[[Log], object]] = {
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_change_before_its_file_is_open_is_no_damage(log: Log, monkeypatch: pytest.MonkeyPatch, change: str) -> None:
-    real = log_read.verify
+    real = log_module.verify
 
     def late(*args: object) -> None:
         CHANGES[change](log)
         real(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(log_read, "verify", late)
+    monkeypatch.setattr(log_module, "verify", late)
     assert not log.verify_sealed(0, ignore)
 
 
@@ -125,12 +125,12 @@ def test_a_change_while_it_is_read_is_no_damage(fs: SimFileSystem, change: str) 
 
 
 def test_a_log_that_is_deleted_meanwhile(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = log_read.verify
+    real = log_module.verify
 
     def late(*args: object) -> None:
         log.delete()
         real(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(log_read, "verify", late)
+    monkeypatch.setattr(log_module, "verify", late)
     with pytest.raises(LogClosed):
         log.verify_sealed(0, ignore)

@@ -1,64 +1,63 @@
-"""Reading: whole verified batches by offset, without a copy, mostly with one pread."""
+"""Reads verified batches by offset or timestamp, without copying and usually with one pread."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import NoReturn
 
 from flyq.host.filesystem import Buffer, File
-from flyq.model.errors import CorruptLog, OffsetOutOfRange
+from flyq.model.errors import (
+    CorruptLog,
+    OffsetOutOfRange,
+)
 from flyq.model.limits import KIB, MIB
-from flyq.storage.files.log_types import ReadResult
-from flyq.storage.log.log_core import HINTS, LogCore
+from flyq.storage.files.log_types import (
+    ReadResult,
+)
+from flyq.storage.log.segments import LogSegments, OffsetRange
+from flyq.storage.log.status import LogStatus
 from flyq.storage.segment.active_index import Place
 from flyq.storage.segment.backwards import backwards
 from flyq.storage.segment.batch_select import select
+from flyq.storage.segment.epochs import LeaderEpochCache
 from flyq.storage.segment.scan import BASE, DELTA, Damage, Fields
-from flyq.storage.segment.segment import Segment, corrupt
+from flyq.storage.segment.segment import (
+    Segment,
+    corrupt,
+)
 from flyq.storage.segment.timestamps import first_at_or_after
-from flyq.storage.segment.verification import verify
 
-_NOTHING = b""
-_LEAST = 4 * KIB
-"""A read asks for at least a page: the first batch often fits."""
-_MOST_AHEAD = 256 * KIB
-"""At most that much is read for the way from an index entry to the offset; a longer way takes more reads."""
-_ATTEMPTS = 5
-"""A read that meets a change of the log under it (truncation, deletion) looks again, that often."""
-
-
-class _Changed(Exception):
-    """The segment was replaced while it was read."""
+HINTS = 64
+"""Number of file positions cached for sequential readers."""
+READ_ATTEMPTS = 5
+"""How often a read is tried when truncation, compaction or deletion replaces its segment."""
+_MIN_READ = 4 * KIB
+"""Read at least a page, which often holds the first batch."""
+_MAX_AHEAD = 256 * KIB
+"""Maximum read-ahead from an index entry to the requested offset; a longer distance takes more reads."""
 
 
-class LogRead(LogCore):
-    """See `log.Log`."""
+class SegmentChanged(Exception):
+    """The segment was replaced during the read."""
 
-    def read(self, offset: int, max_bytes: int, up_to: int, *, cached_only: bool = False) -> ReadResult | None:
-        """Whole batches from the one that holds `offset` on, about `max_bytes` (but at least one batch), only those
-        whose last offset is below `up_to`, all verified (S5): checksum, density, leader epoch.
 
-        With `cached_only` nothing waits for the disk: None when something is not in memory. Raises
-        `OffsetOutOfRange` (details: start, end), `CorruptLog`, `LogClosed`, `StorageFailed`.
-        """
-        for _ in range(_ATTEMPTS):
-            if self._closed:
-                self._check_usable()
-            end = self._end
-            if not self._start <= offset <= end:
-                self._out_of_range(offset)
-            limit = min(up_to, end)
-            if offset >= limit:
-                return ReadResult(_NOTHING, offset, offset)
-            try:
-                return self._read(offset, max_bytes, limit, cached_only)
-            except _Changed:
-                continue
-            except OSError as error:
-                self._read_failed(error)
-        raise CorruptLog(f"{self.folder} changes too often to be read at offset {offset}", {"offset": offset})
+class LogReader:
+    """Reads concurrently with any change to the log, and caches the positions of sequential readers."""
 
-    def _read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
+    def __init__(
+        self, segments: LogSegments, offsets: OffsetRange, epochs: LeaderEpochCache, status: LogStatus
+    ) -> None:
+        self._segments = segments
+        self._range = offsets
+        self._epochs = epochs
+        self._status = status
+        self.clear_hints()
+
+    def clear_hints(self) -> None:
+        self._hints: list[tuple[int, Segment, int] | None] = [None] * HINTS
+
+    def read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
+        """One attempt of `Log.read`. Raises `SegmentChanged` if it must be retried."""
         hint = self._hints[offset % HINTS]
         if hint is not None and hint[0] == offset and not hint[1].retired and hint[2] < hint[1].size:
             _, segment, position = hint
@@ -69,7 +68,7 @@ class LogRead(LogCore):
             if place is None:
                 return None
             position, expected = place.position, segment.base_offset + place.relative
-            ahead = min((place.next_position or segment.size) - position, _MOST_AHEAD)
+            ahead = min((place.next_position or segment.size) - position, _MAX_AHEAD)
         try:
             file = segment.file_if_open() if cached_only else segment.file()
             if file is None:
@@ -78,8 +77,8 @@ class LogRead(LogCore):
         except FileNotFoundError:
             self._gone(segment, offset)
         except Damage as damage:
-            if segment.retired or offset < self._start:
-                raise _Changed from None
+            if segment.retired or offset < self._range.start:
+                raise SegmentChanged from None
             error = corrupt(segment, damage.offset, str(damage))
             error.details["next"] = _behind(segment, damage)
             raise error from None
@@ -91,7 +90,7 @@ class LogRead(LogCore):
             return segment.locate(offset)
         except (CorruptLog, OSError):
             if segment.retired:
-                raise _Changed from None
+                raise SegmentChanged from None
             raise
 
     def _read_at(
@@ -105,7 +104,7 @@ class LogRead(LogCore):
         cached_only: bool,
     ) -> ReadResult | None:
         offset, max_bytes, limit = wanted
-        epochs, need = self.leader_epochs, max(max_bytes, _LEAST) + ahead
+        epochs, need = self._epochs, max(max_bytes, _MIN_READ) + ahead
         while True:
             length = min(segment.size - position, need)
             buffer = file.pread_cached(length, position) if cached_only else file.pread(length, position)
@@ -120,7 +119,7 @@ class LogRead(LogCore):
                 self._hints[following % HINTS] = (following, segment, position + found.stop)
                 return ReadResult(view[found.start : found.stop], found.start_offset, following)
             if not found.need:
-                return ReadResult(_NOTHING, offset, offset)
+                return ReadResult(b"", offset, offset)
             position, expected = position + found.start, following
             if position + found.need > segment.size:
                 raise Damage(position, expected, f"the batch needs {found.need} bytes, the file ends before")
@@ -128,7 +127,7 @@ class LogRead(LogCore):
 
     def _segment_of(self, offset: int) -> Segment:
         """The segment that holds `offset`, which is at or above the start and below the end."""
-        segments = self._segments
+        segments = self._segments.all
         if offset >= segments[-1].base_offset:
             return segments[-1]
         low, high = 0, len(segments) - 1
@@ -139,42 +138,29 @@ class LogRead(LogCore):
             else:
                 high = middle - 1
         if segments[low].base_offset > offset:
-            self._out_of_range(offset)
+            self.out_of_range(offset)
         return segments[low]
 
-    def _out_of_range(self, offset: int) -> NoReturn:
+    def out_of_range(self, offset: int) -> NoReturn:
         raise OffsetOutOfRange(
-            f"{self.identity.topic_partition} has the offsets {self._start} to {self._end}, not {offset}",
-            {"start": self._start, "end": self._end},
+            f"{self._status.topic_partition} has the offsets {self._range.start} to {self._range.end}, not {offset}",
+            {"start": self._range.start, "end": self._range.end},
         )
 
     def _gone(self, segment: Segment, offset: int) -> NoReturn:
         """A segment's file is not there: deleted meanwhile, or lost."""
-        if self._closed:
-            self._check_usable()
-        if segment.retired or offset < self._start:
-            raise _Changed
+        if self._status.closed:
+            self._status.check_usable()
+        if segment.retired or offset < self._range.start:
+            raise SegmentChanged
         raise corrupt(segment, segment.base_offset, "its file is missing")
-
-    # -- other ways to read -----------------------------------------------------------------------------------
-
-    def stream_from_offset(self, offset: int, up_to: int | None = None, chunk_bytes: int = MIB) -> Iterator[memoryview]:
-        """Worker, offline: pieces of whole batches of about `chunk_bytes` from `offset` to `up_to` (default: the
-        end as it is now). Raises as `read`."""
-        end = self._end if up_to is None else min(up_to, self._end)
-        while offset < end:
-            result = self.read(offset, chunk_bytes, end)
-            if result is None or not result.data:
-                return
-            yield memoryview(result.data)
-            offset = result.next_offset
 
     def backwards(self, from_offset: int | None = None, chunk_bytes: int = MIB) -> Iterator[tuple[Buffer, Fields]]:
         """Worker: batches that begin below `from_offset` (default: the end), newest first, down to the one that
         holds the log's start; verified. Memory: `chunk_bytes` or one batch. Raises `CorruptLog`, `LogClosed`,
         `StorageFailed`."""
-        self._check_usable()
-        end = self._end if from_offset is None else min(from_offset, self._end)
+        self._status.check_usable()
+        end = self._range.end if from_offset is None else min(from_offset, self._range.end)
         changed = 0
         while True:
             try:
@@ -182,10 +168,10 @@ class LogRead(LogCore):
                     yield data, fields
                     end = fields[BASE]
                 return
-            except _Changed:
+            except SegmentChanged:
                 changed += 1
-                if changed == _ATTEMPTS:
-                    raise CorruptLog(f"{self.folder} changes too often to be read", {"offset": end}) from None
+                if changed == READ_ATTEMPTS:
+                    raise CorruptLog(f"{self._status.folder} changes too often to be read", {"offset": end}) from None
 
     def read_backwards(self, before: int, max_bytes: int, up_to: int) -> list[Buffer]:
         """Worker: the batches that come right before the offset `before`, oldest first: about `max_bytes`, but at least
@@ -202,76 +188,54 @@ class LogRead(LogCore):
         return found[::-1]
 
     def _backwards(self, end: int, chunk_bytes: int) -> Iterator[tuple[Buffer, Fields]]:
-        for segment in reversed(self._segments):
+        for segment in reversed(self._segments.all):
             if segment.base_offset >= end:
                 continue
-            if segment.next_offset <= self._start:
+            if segment.next_offset <= self._range.start:
                 return
             try:
-                yield from backwards(segment, end, self._start, chunk_bytes, self.leader_epochs)
+                yield from backwards(segment, end, self._range.start, chunk_bytes, self._epochs)
             except (Damage, CorruptLog) as error:
                 if segment.retired:
-                    raise _Changed from None
+                    raise SegmentChanged from None
                 raise (corrupt(segment, error.offset, str(error)) if isinstance(error, Damage) else error) from None
             except FileNotFoundError:
-                if segment.retired and segment.next_offset > self._start:
-                    raise _Changed from None
+                if segment.retired and segment.next_offset > self._range.start:
+                    raise SegmentChanged from None
                 return  # deleted meanwhile, so it is below the log's start now
             except OSError as error:
-                self._read_failed(error)
-
-    def verify_sealed(self, base_offset: int, pace: Callable[[int], None]) -> bool:
-        """Worker: read the sealed segment that begins at `base_offset` whole, and check it as reads do (S5). `pace` is
-        told how many bytes were read, often, and may raise. False = there is no such segment (any more). Raises
-        `CorruptLog`, `LogClosed`, `StorageFailed`."""
-        self._check_usable()
-        segment = next((segment for segment in self._segments[:-1] if segment.base_offset == base_offset), None)
-        if segment is None:
-            return False
-        try:
-            verify(segment, self.leader_epochs, pace)
-        except (Damage, OSError) as error:
-            with self._lock:  # who changes the log holds it: by now the segment is replaced, or nobody touched it
-                self._check_usable()
-                if segment not in self._segments:
-                    return False
-            if isinstance(error, Damage):
-                raise corrupt(segment, error.offset, str(error)) from None
-            if isinstance(error, FileNotFoundError):
-                raise corrupt(segment, base_offset, "its file is missing") from None
-            self._read_failed(error)
-        return True
+                self._status.read_failed(error)
 
     def offset_for_timestamp(self, timestamp_ms: int, up_to: int | None = None) -> tuple[int, int] | None:
         """Worker: (offset, timestamp) of the first record, in the order of offsets, whose timestamp is at or above
         `timestamp_ms`, below `up_to`; None if there is none. Raises `CorruptLog`, `LogClosed`, `StorageFailed`."""
-        for _ in range(_ATTEMPTS):
-            self._check_usable()
-            end = self._end if up_to is None else min(up_to, self._end)
+        for _ in range(READ_ATTEMPTS):
+            self._status.check_usable()
+            end = self._range.end if up_to is None else min(up_to, self._range.end)
             try:
                 return self._first_since(timestamp_ms, end)
-            except _Changed:
+            except SegmentChanged:
                 continue
-        raise CorruptLog(f"{self.folder} changes too often to be searched", {"offset": self._start})
+        raise CorruptLog(f"{self._status.folder} changes too often to be searched", {"offset": self._range.start})
 
     def _first_since(self, timestamp_ms: int, end: int) -> tuple[int, int] | None:
-        for segment in self._segments:
+        for segment in self._segments.all:
             if segment.base_offset >= end:
                 break
-            if segment.next_offset <= self._start or segment.max_timestamp < timestamp_ms:
+            if segment.next_offset <= self._range.start or segment.max_timestamp < timestamp_ms:
                 continue
             try:
-                found = first_at_or_after(segment, timestamp_ms, self._start, end)
+                found = first_at_or_after(segment, timestamp_ms, self._range.start, end)
             except (Damage, CorruptLog) as error:
                 if segment.retired:
-                    raise _Changed from None
+                    raise SegmentChanged from None
                 raise (corrupt(segment, error.offset, str(error)) if isinstance(error, Damage) else error) from None
             except FileNotFoundError:
                 if segment.retired:
-                    raise _Changed from None
+                    raise SegmentChanged from None
                 continue  # deleted meanwhile
             except OSError as error:
-                self._read_failed(error)
+                self._status.read_failed(error)
             if found is not None:
                 return found
         return None

@@ -10,8 +10,8 @@ from flyq.model.errors import CorruptState
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_TOPIC_NAME
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.directory import purge_removed
-from flyq.storage.datadir.directory_names import NAME_MAX, TEMPORARY_NAME, choose_names, removed_name, with_suffix
 from flyq.storage.datadir.inventory import take_inventory
+from flyq.storage.files.directory_names import NAME_MAX, TEMPORARY_NAME, choose_names, removed_name, with_suffix
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log

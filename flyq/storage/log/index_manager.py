@@ -1,66 +1,81 @@
-"""The indexes of a log: another strategy online, rebuilding, what lacks an index and why, checks against the log."""
+"""Tracks, rebuilds and verifies the offset and time indexes of a log while it is online."""
 
 from __future__ import annotations
 
-import contextlib
+import threading
 
-from flyq.model.errors import CorruptLog, StorageFull
-from flyq.model.topic_config import TopicConfig
-from flyq.storage.files.log_types import IndexGap, IndexState
-from flyq.storage.log.log_append import LogAppend
+from flyq.host.clock import Clock
+from flyq.model.errors import (
+    CorruptLog,
+)
+from flyq.storage.files.failures import is_full
+from flyq.storage.files.log_types import (
+    IndexGap,
+    IndexState,
+)
+from flyq.storage.log.segments import LogSegments
+from flyq.storage.log.status import LogStatus
 from flyq.storage.segment.index_check import index_fault
-from flyq.storage.segment.index_strategy import Wants, choice_of_log
+from flyq.storage.segment.index_strategy import Wants
 from flyq.storage.segment.sealed_index import SealedIndex
-from flyq.storage.segment.segment import Segment
+from flyq.storage.segment.segment import (
+    Segment,
+)
 
 _ASKED = "it is to be built anew, as was asked"
 
 
-class LogIndex(LogAppend):
-    """See `log.Log`."""
+class IndexManager:
+    """Owns the index strategy and the pending rebuilds. `lock` is the log's lock."""
 
-    def apply_config(self, config: TopicConfig) -> None:
-        """Worker: limits hold at once; another index strategy holds for new segments at once and for old ones after
-        `reindex_step`. The newest one is old, too: see `renew_active`."""
-        choice = choice_of_log(config, self.identity.partition)
-        with self._lock:
-            if choice[0] != self._choice[0]:
-                self._stale_since_ms = self._clock.wall_ms()
-            self._choice = choice
-            self.config = config
+    def __init__(
+        self, segments: LogSegments, status: LogStatus, lock: threading.RLock, clock: Clock, choice: tuple[str, Wants]
+    ) -> None:
+        self.choice = choice
+        self._segments = segments
+        self._status = status
+        self._lock = lock
+        self._clock = clock
+        self._to_rebuild: dict[int, str] = {}
+        self._stale_since_ms = clock.wall_ms()
+        self._index_built_ms = -1
 
-    def renew_active(self) -> None:
-        """Worker, while appends are parked: if another strategy indexes the active segment, go on in a new one. Raises
-        `StorageFailed`, `LogClosed`."""
-        with self._lock:
-            if self._active.index.tag == self._choice[0]:
-                return
-            if not self._active.size:
-                self._active.begin_index(self._choice)
-                return
-            with contextlib.suppress(StorageFull):  # then it is stale until it is rolled for another reason
-                self.roll()
+    def set_strategy(self, choice: tuple[str, Wants]) -> None:
+        """Requires the lock."""
+        if choice[0] != self.choice[0]:
+            self._stale_since_ms = self._clock.wall_ms()
+        self.choice = choice
 
-    # -- what lacks its index -----------------------------------------------------------------------------------
+    def write_journal(self, at_least: int) -> None:
+        """Append new index entries to their files, if there are that many. A full disk does not matter: the entries
+        stay in memory and are scanned again after a crash."""
+        active = self._segments.active
+        if active.journal is None or active.pending_entries < at_least:
+            return
+        try:
+            active.write_journal()
+        except OSError as error:
+            if not is_full(error):
+                self._status.fail(error, "writing the index")
 
     def stale_segments(self) -> int:
         """What `reindex_step` is for: sealed segments whose index another strategy built, that has no good file, or
         that is to be built anew."""
-        return sum(bool(self._why_stale(segment)) for segment in self._segments[:-1])
+        return sum(bool(self.stale_reason(segment)) for segment in self._segments.all[:-1])
 
     def _gaps(self) -> list[IndexGap]:
         """Of all segments, the active one too."""
         return [
             IndexGap(segment.base_offset, segment.next_offset, segment.size, reason)
-            for segment in self._segments
-            if (reason := self._why_stale(segment))
+            for segment in self._segments.all
+            if (reason := self.stale_reason(segment))
         ]
 
-    def _why_stale(self, segment: Segment) -> str:
+    def stale_reason(self, segment: Segment) -> str:
         if segment.sealed and (asked := self._to_rebuild.get(segment.base_offset)):
             return asked
-        if segment.index.tag != self._choice[0]:
-            return f"it was built by {segment.index.tag}, not by {self._choice[0]}"
+        if segment.index.tag != self.choice[0]:
+            return f"it was built by {segment.index.tag}, not by {self.choice[0]}"
         if segment.sealed and not isinstance(segment.index, SealedIndex):
             return "its files could not be written; it is in memory"
         return ""
@@ -68,17 +83,15 @@ class LogIndex(LogAppend):
     def index_state(self) -> IndexState:
         """Ranges without the index that the configuration asks for, and since when. No I/O."""
         gaps = tuple(self._gaps())
-        to_build = sum([gap.base_offset < self._active.base_offset for gap in gaps])
+        to_build = sum([gap.base_offset < self._segments.active.base_offset for gap in gaps])
         since_ms = self._stale_since_ms if gaps else -1
-        return IndexState(self._choice[0], gaps, to_build, since_ms, self._index_built_ms)
-
-    # -- building -----------------------------------------------------------------------------------------------
+        return IndexState(self.choice[0], gaps, to_build, since_ms, self._index_built_ms)
 
     def rebuild_indexes(self) -> int:
         """Let `reindex_step` build the indexes of all sealed segments anew, whatever they are; how many there are."""
         with self._lock:
-            self._check_usable()
-            sealed = self._segments[:-1]
+            self._status.check_usable()
+            sealed = self._segments.all[:-1]
             self._rebuild(dict.fromkeys([segment.base_offset for segment in sealed], _ASKED))
             return len(sealed)
 
@@ -92,16 +105,16 @@ class LogIndex(LogAppend):
         """Worker: rebuild the indexes of up to `max_segments` stale sealed segments; True if there are more. Reads
         go on with the old index until the new one is in place. Raises `CorruptLog`, `StorageFailed`."""
         with self._lock:
-            self._check_usable()
-            choice = self._choice
-            stale = [segment for segment in self._segments[:-1] if self._why_stale(segment)]
+            self._status.check_usable()
+            choice = self.choice
+            stale = [segment for segment in self._segments.all[:-1] if self.stale_reason(segment)]
             there = {segment.base_offset for segment in stale}
             self._to_rebuild = {base: why for base, why in self._to_rebuild.items() if base in there}
         try:
             for segment in stale[:max_segments]:
                 self._reindex(segment, choice)
         except OSError as error:
-            self._fail(error, "rebuilding an index")
+            self._status.fail(error, "rebuilding an index")
         return len(stale) > max_segments
 
     def _reindex(self, segment: Segment, choice: tuple[str, Wants]) -> None:
@@ -109,16 +122,14 @@ class LogIndex(LogAppend):
         try:
             fresh = segment.built_index(choice)
         except (CorruptLog, FileNotFoundError):
-            if segment in self._segments:
+            if segment in self._segments.all:
                 raise
             return
         with self._lock:
-            if segment in self._segments and not self._closed:
+            if segment in self._segments.all and not self._status.closed:
                 segment.install_index(fresh)
                 self._to_rebuild.pop(segment.base_offset, None)
                 self._index_built_ms = self._clock.wall_ms()
-
-    # -- checking -----------------------------------------------------------------------------------------------
 
     def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
         """Worker: compare the indexes of the segments from the one that holds `offset` on with what they index, as far
@@ -126,8 +137,8 @@ class LogIndex(LogAppend):
         `reindex_step` builds anew what is wrong. Raises `CorruptLog` when the log itself is damaged, `StorageFailed`,
         `LogClosed`."""
         with self._lock:
-            self._check_usable()
-            segments = [segment for segment in self._segments if segment.next_offset > offset]
+            self._status.check_usable()
+            segments = [segment for segment in self._segments.all if segment.next_offset > offset]
         found: list[IndexGap] = []
         size = 0
         try:
@@ -138,16 +149,16 @@ class LogIndex(LogAppend):
                 if reason := self._fault(segment):
                     found.append(IndexGap(segment.base_offset, segment.next_offset, segment.size, reason))
                     with self._lock:
-                        if segment in self._segments[:-1]:
+                        if segment in self._segments.all[:-1]:
                             self._rebuild({segment.base_offset: reason})
         except OSError as error:
-            self._fail(error, "checking an index")
+            self._status.fail(error, "checking an index")
         return found, -1
 
     def _fault(self, segment: Segment) -> str:
         try:
             return index_fault(segment)
         except (CorruptLog, FileNotFoundError):
-            if segment in self._segments:
+            if segment in self._segments.all:
                 raise
             return ""  # deleted, or compacted, meanwhile

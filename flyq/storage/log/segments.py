@@ -1,0 +1,113 @@
+"""The segments of a log, its offset range, and the removal of segment files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flyq.host.filesystem import FileSystem
+from flyq.storage.compaction.swap import SWAP_SUFFIX
+from flyq.storage.files.failures import is_full
+from flyq.storage.producers.snapshot import (
+    RESET_FILE,
+    SNAPSHOT_SUFFIX,
+)
+from flyq.storage.segment.segment import (
+    DELETED_SUFFIX,
+    LOG_SUFFIX,
+    SEGMENT_SUFFIXES,
+    Segment,
+)
+
+_NAME_DIGITS = 20
+
+
+class OffsetRange:
+    """The log start and end offsets. Only `Log` writes them; readers see changes without taking the lock."""
+
+    __slots__ = ("end", "start")
+
+    def __init__(self, start: int, end: int) -> None:
+        self.start = start
+        self.end = end
+
+
+class LogSegments:
+    """Live segments, oldest first, and deleted ones whose files still exist.
+
+    Changes require the log's lock. `all` is replaced as a whole, so it can be read without the lock.
+    """
+
+    def __init__(self, fs: FileSystem, segments: tuple[Segment, ...]) -> None:
+        self._fs = fs
+        self.deleted: list[tuple[Segment, int]] = []
+        self.replace(segments)
+
+    def replace(self, segments: tuple[Segment, ...]) -> None:
+        self.active = segments[-1]
+        self.sealed_bytes = sum(segment.size for segment in segments[:-1])
+        self.all = segments
+
+    def delete_oldest(self, count: int, now_ms: int) -> None:
+        """Remove `count` segments and rename their files. The caller syncs the directory. Raises `OSError`."""
+        removed = self.all[:count]
+        self.replace(self.all[count:])
+        for segment in removed:
+            mark_deleted(self._fs, segment.stem)
+            segment.suffix += DELETED_SUFFIX
+            self.deleted.append((segment, now_ms))
+
+    def purge(self, cutoff_ms: int) -> int:
+        """Unlink segments deleted at or before `cutoff_ms` and return the bytes freed. Raises `OSError`."""
+        freed = 0
+        while self.deleted and self.deleted[0][1] <= cutoff_ms:
+            segment = self.deleted[0][0]
+            for suffix in SEGMENT_SUFFIXES:
+                self._fs.unlink(segment.stem + suffix + DELETED_SUFFIX)
+            segment.retire()
+            freed += segment.size
+            del self.deleted[0]
+        return freed
+
+    def retire_all(self) -> None:
+        for segment in (*self.all, *(segment for segment, _ in self.deleted)):
+            segment.retire()
+
+
+def mark_deleted(fs: FileSystem, stem: str) -> None:
+    """Rename a segment's files; the log file last, it decides. Raises `OSError`."""
+    for suffix in reversed(SEGMENT_SUFFIXES):
+        try:
+            fs.rename(stem + suffix, stem + suffix + DELETED_SUFFIX)
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            if not is_full(error):
+                raise
+            fs.unlink(stem + suffix)  # a full folder has no room for the longer name; deleting gives room
+
+
+def drop_files(fs: FileSystem, folder: str, segments: list[str], indexes: list[str]) -> None:
+    """Unlink the files of `segments` (stems) and only the index files of `indexes`, durably."""
+    for stem in segments:
+        for suffix in SEGMENT_SUFFIXES:
+            fs.unlink(stem + suffix)
+    for stem in indexes:
+        for suffix in SEGMENT_SUFFIXES[1:]:
+            fs.unlink(stem + suffix)
+    fs.sync_dir(folder)
+
+
+def finish_reset(fs: FileSystem, folder: str) -> None:
+    """Remove every file of every segment, deleted ones included, and the producer snapshots, durably."""
+    suffixes = (*SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX)
+    endings = tuple(suffix + end for suffix in suffixes for end in ("", DELETED_SUFFIX, ".tmp", SWAP_SUFFIX))
+    for name in fs.list_dir(folder):
+        if name.endswith(endings) and name != RESET_FILE:
+            fs.unlink(f"{folder}/{name}")
+    fs.sync_dir(folder)
+
+
+def segment_bases(names: Iterable[str]) -> list[int]:
+    """First offsets of the segments among the names in a log's folder, sorted."""
+    stems = [name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX)]
+    return sorted(int(stem) for stem in stems if len(stem) == _NAME_DIGITS and stem.isascii() and stem.isdigit())

@@ -1,0 +1,47 @@
+"""Tracks whether a log is closed or has failed, and translates its I/O errors (S3)."""
+
+from __future__ import annotations
+
+import errno
+from typing import NoReturn
+
+from flyq.model.errors import (
+    CorruptLog,
+    LogClosed,
+    StorageFailed,
+)
+from flyq.storage.files.failures import is_full, storage_error
+from flyq.storage.files.identity import PartitionIdentity
+
+
+class LogStatus:
+    """Shared by a log and its components, so that a failure in any of them stops all writes."""
+
+    def __init__(self, folder: str, identity: PartitionIdentity) -> None:
+        self.folder = folder
+        self.topic_partition = identity.topic_partition
+        self.closed = False
+        self.failure: StorageFailed | None = None
+
+    def check_usable(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+        if self.closed:
+            raise LogClosed(f"the log of {self.topic_partition} is closed")
+
+    def fail(self, error: OSError, what: str, *, fatal: bool = False) -> NoReturn:
+        """Raise what `error` means; after anything but a full disk the log accepts nothing more (S3). `fatal`: a full
+        disk neither, because a step was left half done; opening the log again finishes it."""
+        problem = storage_error(error, f"{what} of {self.topic_partition}")
+        if fatal or not is_full(error):
+            problem = self.failure = StorageFailed(problem.message)
+        raise problem from error
+
+    def read_failed(self, error: OSError) -> NoReturn:
+        """Raise `CorruptLog` for bytes that the disk does not give back, else `StorageFailed`; the log goes on."""
+        if error.errno == errno.EIO:
+            reason = f"the disk cannot read it: {error}"
+            raise CorruptLog(
+                f"the log in {self.folder} is damaged: {reason}", {"folder": self.folder, "reason": reason}
+            ) from error
+        raise StorageFailed(f"reading {self.topic_partition} failed: {error}") from error
