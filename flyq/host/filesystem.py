@@ -90,7 +90,7 @@ class MappedFile(Protocol):
         ...
 
 
-class FolderLock(Protocol):
+class DirectoryLock(Protocol):
     """Held until `release` or the end of the process."""
 
     def release(self) -> None:
@@ -179,7 +179,7 @@ class FileSystem(Protocol):
         """Size and free bytes."""
         ...
 
-    def lock_folder(self, path: str) -> FolderLock:
+    def lock_folder(self, path: str) -> DirectoryLock:
         """Take the folder for this process; `DataFolderLocked` (naming the holder) when another one has it."""
         ...
 

@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Callable, Sequence
 
 from flyq.host.fair_turns import give_way
-from flyq.host.filesystem import Buffer, DiskUsage, File, FileTimes, FolderLock, MappedFile
+from flyq.host.filesystem import Buffer, DirectoryLock, DiskUsage, File, FileTimes, MappedFile
 from flyq.model.errors import DataFolderLocked
 from flyq.model.limits import GIB
 
@@ -124,7 +124,7 @@ class OsMappedFile:
                 self._map.close()
 
 
-class OsFolderLock:
+class OsDirectoryLock:
     """An flock on `<folder>/.lock`, which the kernel drops with the process."""
 
     def __init__(self, folder: str) -> None:
@@ -249,8 +249,8 @@ class OsFileSystem:
         stat = os.statvfs(path)
         return DiskUsage(stat.f_frsize * stat.f_blocks, stat.f_frsize * stat.f_bavail)
 
-    def lock_folder(self, path: str) -> FolderLock:
-        return OsFolderLock(path)
+    def lock_folder(self, path: str) -> DirectoryLock:
+        return OsDirectoryLock(path)
 
     def boot_identity(self, path: str) -> str:
         return f"{_boot_id()}:{_mount_identity(path)}"

@@ -26,7 +26,7 @@ from fastcrc.crc16 import xmodem as crc16
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.index_fields import MAX_FIELD_TEXT
-from flyq.secondary.piece import MAX_SPAN, MAX_TERM
+from flyq.secondary.part import MAX_SPAN, MAX_TERM
 
 MAGIC = b"FQSX"
 VERSION = 2
@@ -47,7 +47,7 @@ Places: TypeAlias = "int | Sequence[int]"
 """Of a term: one, or several, rising."""
 
 
-class Lot(NamedTuple):
+class Postings(NamedTuple):
     """Some terms in order, and the places (absolute) of each; a term may come again."""
 
     terms: Sequence[bytes]
@@ -164,7 +164,7 @@ class Block:
         at = self._places_at + 4 * sum(self._counts[:entry])
         return [self._base + place for place in struct.unpack_from(f">{self._counts[entry]}I", self._data, at)]
 
-    def lot(self) -> Lot:
+    def lot(self) -> Postings:
         """All of it."""
         data = bytes(self._data[self._terms_at : self._places_at])
         bounds = accumulate(self._lengths, initial=0)
@@ -172,6 +172,6 @@ class Block:
         flat = struct.unpack_from(f">{sum(self._counts)}I", self._data, self._places_at)
         places = list(map(add, flat, repeat(self._base)))
         if len(places) == len(terms):
-            return Lot(terms, places)
+            return Postings(terms, places)
         bounds = accumulate(self._counts, initial=0)
-        return Lot(terms, list(map(places.__getitem__, starmap(slice, pairwise(bounds)))))
+        return Postings(terms, list(map(places.__getitem__, starmap(slice, pairwise(bounds)))))

@@ -18,8 +18,8 @@ from flyq.secondary.file_format import (
     PLACES_PER_ENTRY,
     ROW,
     Footer,
-    Lot,
     Places,
+    Postings,
     encode_block,
     encode_footer,
     encode_marks,
@@ -45,7 +45,7 @@ def write_index(
     fs: FileSystem,
     path: str,
     span: Span,
-    lots: Iterable[Lot],
+    lots: Iterable[Postings],
     pace: Callable[[int], None],
     *,
     wall_ms: int,
@@ -87,7 +87,7 @@ class _Writer:
         self._ready_size = 0
         self._position = 0
 
-    def add(self, lot: Lot) -> None:
+    def add(self, lot: Postings) -> None:
         """Blocks are full but for the last one."""
         self._terms += lot.terms
         self._places += lot.places

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import FileSystem, MappedFile
-from flyq.secondary.file_format import FOOTER_SIZE, MARK, ROW, Block, Footer, Lot, decode_footer, encode_marks
-from flyq.secondary.piece import IndexDamaged, between
+from flyq.secondary.file_format import FOOTER_SIZE, MARK, ROW, Block, Footer, Postings, decode_footer, encode_marks
+from flyq.secondary.part import IndexDamaged, between
 from flyq.storage.files.file_cache import FileCache, Token
 
 MOST_BLOCKS = 128
@@ -86,7 +86,7 @@ class IndexFile:
         return self.footer.epoch
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """See `Piece`."""
+        """See `IndexPart`."""
         mapped = self._mapped()
         footer = mapped.footer
         found: list[int] = []
@@ -104,7 +104,7 @@ class IndexFile:
             raise IndexDamaged(f"{self.path}: {error}") from None
         return between(sorted(set(found)), low, high)
 
-    def lots(self) -> Iterator[Lot]:
+    def lots(self) -> Iterator[Postings]:
         """Everything, in order. Raises `IndexDamaged`."""
         mapped = self._mapped()
         try:
@@ -157,7 +157,7 @@ def _equal(mapped: _Mapped, block: int, term: bytes) -> Iterator[int]:
             yield from read.places(entry)
 
 
-def _with_prefix(lot: Lot, prefix: bytes) -> Iterator[int]:
+def _with_prefix(lot: Postings, prefix: bytes) -> Iterator[int]:
     """Places of the terms that begin with it."""
     for at in range(bisect_left(lot.terms, prefix), len(lot.terms)):
         if not lot.terms[at].startswith(prefix):

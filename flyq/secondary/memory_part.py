@@ -12,8 +12,8 @@ from itertools import chain, islice
 from typing import TypeAlias
 
 from flyq.model.limits import MIB
-from flyq.secondary.file_format import Lot
-from flyq.secondary.piece import MAX_TERM, between
+from flyq.secondary.file_format import Postings
+from flyq.secondary.part import MAX_TERM, between
 
 Places: TypeAlias = "int | array[int]"
 
@@ -78,7 +78,7 @@ class MemoryPart:
         self.failures += failures
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """See `Piece`."""
+        """See `IndexPart`."""
         if not prefix:
             known = self._places.get(term)
             return () if known is None else between(_listed(known), low, high)
@@ -90,11 +90,11 @@ class MemoryPart:
                     return None
         return between(sorted(found), low, high)
 
-    def snapshot(self) -> Lot:
+    def snapshot(self) -> Postings:
         """All terms with their places, in no order."""
-        return Lot(list(self._places), list(self._places.values()))
+        return Postings(list(self._places), list(self._places.values()))
 
-    def lots(self, pace: Callable[[int], None]) -> Iterator[Lot]:
+    def lots(self, pace: Callable[[int], None]) -> Iterator[Postings]:
         """All terms in order, sorted a few thousand at a time, with calls of `pace` between: one large sort would hold
         the interpreter. The terms are sorted in runs, and each lot is put together from what runs have between two
         terms."""
@@ -110,7 +110,7 @@ class MemoryPart:
             lot = sorted(chain.from_iterable(run[a:b] for run, a, b in zip(runs, starts, ends, strict=True)))
             starts = ends
             if lot:
-                yield Lot(lot, list(map(self._places.__getitem__, lot)))
+                yield Postings(lot, list(map(self._places.__getitem__, lot)))
 
 
 def _listed(known: Places) -> Sequence[int]:

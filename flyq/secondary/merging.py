@@ -6,10 +6,18 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 
-from flyq.secondary.file_format import Lot, Places
+from flyq.model.limits import MIB
+from flyq.secondary.file_format import Places, Postings
 from flyq.secondary.file_writer import Span
 from flyq.secondary.index_file import IndexFile
-from flyq.secondary.piece import MAX_SPAN
+from flyq.secondary.part import MAX_SPAN
+
+SMALL_BYTES = 4 * MIB
+SMALL_FILES = 3
+"""So many neighbours of less than `SMALL_BYTES` together are put together."""
+MANY_FILES = 9
+"""So many of less than `LARGEST_BYTES` together, too."""
+LARGEST_BYTES = 128 * MIB
 
 
 def runs_of_files(pieces: Iterable[object]) -> list[list[IndexFile]]:
@@ -38,7 +46,7 @@ def merged_span(field: str, files: Sequence[IndexFile]) -> Span:
     )
 
 
-def merged_lots(files: Sequence[IndexFile]) -> Iterator[Lot]:
+def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
     """All terms in order; one block of each file is held. Raises `IndexDamaged`."""
     sources = [file.lots() for file in files]
     held = [next(source, None) for source in sources]
@@ -50,17 +58,44 @@ def merged_lots(files: Sequence[IndexFile]) -> Iterator[Lot]:
                 end = bisect_right(lot.terms, bound)
                 pairs += zip(lot.terms[:end], lot.places[:end], strict=True)
                 more = end < len(lot.terms)
-                held[number] = Lot(lot.terms[end:], lot.places[end:]) if more else next(sources[number], None)
+                held[number] = Postings(lot.terms[end:], lot.places[end:]) if more else next(sources[number], None)
         pairs.sort(key=itemgetter(0))  # the places of one term stay in the order of files
         yield _joined(pairs)
 
 
-def _joined(pairs: Sequence[tuple[bytes, Places]]) -> Lot:
+def _joined(pairs: Sequence[tuple[bytes, Places]]) -> Postings:
     """Each term once."""
     found = dict(pairs)
     if len(found) < len(pairs):
         places: dict[bytes, list[int]] = {term: [] for term in found}
         for term, some in pairs:
             places[term].extend((some,) if isinstance(some, int) else some)
-        return Lot(list(places), list(places.values()))
-    return Lot(list(found), list(found.values()))
+        return Postings(list(places), list(places.values()))
+    return Postings(list(found), list(found.values()))
+
+
+def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:
+    """`sizes` are those of files that follow each other without a gap. The run [first, end) to put together, None = it
+    is well as it is."""
+    for at_least, most in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, LARGEST_BYTES)):
+        found = _longest(sizes, at_least, most)
+        if found is not None:
+            return found
+    return None
+
+
+def _longest(sizes: Sequence[int], at_least: int, most: int) -> tuple[int, int] | None:
+    """The longest run below `most` bytes that is worth it, the oldest of several."""
+    best: tuple[int, int] | None = None
+    first = total = 0
+    for end, size in enumerate(sizes, 1):
+        total += size
+        while total >= most and first < end:
+            total -= sizes[first]
+            first += 1
+        count = end - first
+        if count < at_least or (best is not None and count <= best[1] - best[0]):
+            continue
+        if 2 * max(sizes[first:end]) <= total:
+            best = (first, end)
+    return best

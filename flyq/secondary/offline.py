@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from flyq.host.filesystem import FileSystem
+from flyq.secondary.index_directory import FOLDER, SUFFIX
 from flyq.secondary.index_file import IndexFile
-from flyq.secondary.index_folder import FOLDER, SUFFIX
-from flyq.secondary.piece import IndexDamaged
+from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 
 

@@ -20,14 +20,13 @@ from flyq.records.header import iter_headers
 from flyq.secondary.description import FieldDescription, describe
 from flyq.secondary.field_index import AnyPiece, FieldIndex, holds
 from flyq.secondary.fields import Extractor
-from flyq.secondary.file_format import Lot
+from flyq.secondary.file_format import Postings
 from flyq.secondary.file_writer import Span, write_index
+from flyq.secondary.index_directory import FOLDER, open_folder, path_of
 from flyq.secondary.index_file import IndexFile
-from flyq.secondary.index_folder import FOLDER, open_folder, path_of
 from flyq.secondary.memory_part import MOST_BYTES, MemoryPart
-from flyq.secondary.merge_choice import files_to_merge
-from flyq.secondary.merging import merged_lots, merged_span, runs_of_files
-from flyq.secondary.piece import MAX_SPAN, IndexDamaged
+from flyq.secondary.merging import files_to_merge, merged_postings, merged_span, runs_of_files
+from flyq.secondary.part import MAX_SPAN, IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
 
@@ -76,7 +75,7 @@ class PartitionIndex:
     def find(
         self, piece: AnyPiece, term: bytes, *, prefix: bool, low: int, high: int
     ) -> tuple[int, Sequence[int] | None]:
-        """What the part covers up to, and its places (see `Piece`). Raises `IndexDamaged`, `OSError`."""
+        """What the part covers up to, and its places (see `IndexPart`). Raises `IndexDamaged`, `OSError`."""
         if isinstance(piece, IndexFile):
             return piece.next_offset, piece.find(term, prefix=prefix, low=low, high=high)
         with self._lock:
@@ -129,7 +128,7 @@ class PartitionIndex:
         for known in self._fields.values():
             known.reached(end, end, now)
 
-    def lots(self, piece: AnyPiece) -> Iterable[Lot]:
+    def lots(self, piece: AnyPiece) -> Iterable[Postings]:
         """All that a part holds now. Raises `IndexDamaged`."""
         if isinstance(piece, IndexFile):
             return piece.lots()
@@ -266,7 +265,7 @@ class PartitionIndex:
         known: FieldIndex,
         sources: Sequence[AnyPiece],
         span: Span,
-        lots: Iterable[Lot],
+        lots: Iterable[Postings],
         worked: float,
         pace: Pace,
     ) -> None:
@@ -317,7 +316,7 @@ class PartitionIndex:
                 sources = run[chosen[0] : chosen[1]]
                 try:
                     span = merged_span(known.field.text, sources)
-                    self._write(known, sources, span, merged_lots(sources), 0.0, pace)
+                    self._write(known, sources, span, merged_postings(sources), 0.0, pace)
                 except IndexDamaged as error:
                     self._verify(known, sources, str(error))
                     return True

@@ -20,8 +20,8 @@ from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.reader import decode_columns, record_offsets
 from flyq.secondary.field_index import AnyPiece
 from flyq.secondary.fields import Extractor
+from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import PartitionIndex
-from flyq.secondary.piece import MAX_TERM, IndexDamaged
 
 EDGE = -1
 """Begin at the log's start, or, newest first, at the high watermark."""

@@ -17,10 +17,11 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.host.clock import Clock
-from flyq.host.filesystem import FileSystem, FolderLock
+from flyq.host.filesystem import DirectoryLock, FileSystem
 from flyq.model.errors import CorruptLog, CorruptState, EngineError, ForeignFolder, PartitionOffline, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
+from flyq.storage.datadir.checkpoint import RecoveryPoints
 from flyq.storage.datadir.directory import (
     discard_folders,
     holds_records,
@@ -35,18 +36,17 @@ from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.metadata_index import write_metadata_index
 from flyq.storage.datadir.open_report import OpenReport, Wanted
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
-from flyq.storage.datadir.recovery_points import RecoveryPoints
 from flyq.storage.files.directory_names import choose_names
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.files.log_types import RecoveryPoint
-from flyq.storage.files.parallel import side_by_side
+from flyq.storage.files.parallel import parallel_map
 from flyq.storage.log.accepted_loss import open_whole_part
 from flyq.storage.log.log import Log
 
 
 class _Open(NamedTuple):
-    lock: FolderLock
+    lock: DirectoryLock
     manifest: Manifest
     life: BrokerLife
 
@@ -152,7 +152,7 @@ class LogManager:
             report.absent = [p for p in wanted if p not in self._folders and p not in manifest]
             if not life.was_clean:  # syncfs may have missed a write error
                 confirm = partial(self._flush_after_crash, self._fs.sync_dir)
-                side_by_side(confirm, [self._data_dir, *(self._folders[partition] for partition in found)], threads)
+                parallel_map(confirm, [self._data_dir, *(self._folders[partition] for partition in found)], threads)
             # B1: the folder is durable; the entry comes before the first append
             manifest.enter({p: wanted[p][0] for p in found if p not in manifest})
             for marker in (life.unflushed, life.lossy, life.damaged):  # a crash within `remove` may leave some
@@ -188,7 +188,7 @@ class LogManager:
             except (CorruptLog, CorruptState, ForeignFolder) as error:
                 return error
 
-        for partition, result in zip(found, side_by_side(open_one, found, threads), strict=True):
+        for partition, result in zip(found, parallel_map(open_one, found, threads), strict=True):
             if isinstance(result, EngineError):
                 report.damaged[partition] = result
             else:
@@ -234,7 +234,7 @@ class LogManager:
                 made.append(Log.create(self._fs, folder, *wanted[number], self._clock, cache=self._cache))
 
             try:
-                side_by_side(create_one, range(len(wanted)), threads)
+                parallel_map(create_one, range(len(wanted)), threads)
                 manifest.enter({identity.partition_id: identity.topic for identity, _ in wanted})
             except (EngineError, OSError):
                 for log in made:
@@ -317,7 +317,7 @@ class LogManager:
 
         with self._lock, translated("updating partition.meta", self._data_dir):
             missing = [i for i in self._found.values() if not i.created_ms and created_ms.get(i.topic_id)]
-            side_by_side(record, missing, threads)
+            parallel_map(record, missing, threads)
 
     def record_metadata_index(self, index: int) -> None:
         """Store the index of the metadata that the logs follow."""
@@ -424,7 +424,7 @@ class LogManager:
             state, logs = self._open, dict(self._logs)
             try:
                 with translated("closing the logs", self._data_dir):
-                    side_by_side(lambda log: log.close(clean), list(logs.values()), threads)
+                    parallel_map(lambda log: log.close(clean), list(logs.values()), threads)
                     if clean:
                         self._points.write(logs)
                         state.life.end_cleanly()

@@ -13,10 +13,10 @@ import msgspec
 from flyq.model.index_fields import IndexField, index_fields
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
-from flyq.secondary.checking import check_field
-from flyq.secondary.index_folder import FOLDER as LOOKUP
+from flyq.secondary.index_directory import FOLDER as LOOKUP
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import EDGE, Query, search
+from flyq.secondary.verification import check_field
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import IndexGap
 from flyq.storage.log.log import Log

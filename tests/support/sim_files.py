@@ -100,8 +100,8 @@ class SimMappedFile:
             self._node = None
 
 
-class SimFolderLock:
-    """See `filesystem.FolderLock`."""
+class SimDirectoryLock:
+    """See `filesystem.DirectoryLock`."""
 
     def __init__(self, holders: dict[int, object], folder: DirNode) -> None:
         self._holders = holders

@@ -19,11 +19,11 @@ import errno
 import os
 from contextlib import suppress
 
-from flyq.host.filesystem import DiskUsage, File, FileTimes, FolderLock, MappedFile
+from flyq.host.filesystem import DirectoryLock, DiskUsage, File, FileTimes, MappedFile
 from flyq.model.errors import DataFolderLocked
 from flyq.model.limits import GIB
 from tests.support.sim_disk import DirNode, FileNode, Node
-from tests.support.sim_files import SimFile, SimFolderLock, SimMappedFile
+from tests.support.sim_files import SimDirectoryLock, SimFile, SimMappedFile
 from tests.support.sim_machine import MappedFileTruncated, Operation, SimMachine, SimulatedCrash, split_path
 
 __all__ = ["MappedFileTruncated", "Operation", "SimFileSystem", "SimulatedCrash"]
@@ -194,13 +194,13 @@ class SimFileSystem(SimMachine):
         total = self._capacity if self._capacity is not None else max(GIB, 2 * used)
         return DiskUsage(total, max(0, total - used))
 
-    def lock_folder(self, path: str) -> FolderLock:
+    def lock_folder(self, path: str) -> DirectoryLock:
         with self._lock:
             folder = self.folder(path)
             if id(folder) in self._locks:
                 raise DataFolderLocked(f"data folder {path} is in use by another broker (simulated)")
             self.open_append(f"{path}/.lock").close()
-            return SimFolderLock(self._locks, folder)
+            return SimDirectoryLock(self._locks, folder)
 
     def boot_identity(self, path: str) -> str:
         self.node(path)

@@ -14,9 +14,9 @@ from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, Storage
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
 from flyq.replica.core.throttle import Throttle
-from flyq.secondary.checking import check_field
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Found, Query, search
+from flyq.secondary.verification import check_field
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import IndexGap
 from flyq.storage.log.log import Log

@@ -51,7 +51,7 @@ class CompactionBacklog(NamedTuple):
         return self.segments > 0 and (self.cleanable > 0 or self.tombstones_due)
 
 
-def outlook_of(
+def backlog_of(
     segments: Sequence[SegmentInfo], view: CompactionView, config: TopicConfig, now_ms: int, high_watermark: int
 ) -> CompactionBacklog:
     """The account of a log: `segments` are all of it, `view` is what a choice is made of. Raises `InvalidConfig` (no

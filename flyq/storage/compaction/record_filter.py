@@ -19,7 +19,7 @@ from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.builder import hole_batch
 from flyq.records.header import CONTROL, MAGIC, TRANSACTIONAL, BatchHeader
 from flyq.records.reader import decode_columns, record_offsets
-from flyq.records.thinning import emptied_batch, thin_batch
+from flyq.records.rewrite import emptied_batch, thin_batch
 from flyq.storage.compaction.key_map import KeyMap
 
 _LONGEST_HOLE = 2**31 - 1

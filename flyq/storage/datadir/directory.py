@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import msgspec
 
-from flyq.host.filesystem import FileSystem, FolderLock
+from flyq.host.filesystem import DirectoryLock, FileSystem
 from flyq.model.errors import CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
 from flyq.storage.files.checked_file import read_checked, write_checked
 from flyq.storage.files.directory_names import NEW_SUFFIX, PARTITION_NAME, TEMPORARY_NAME, removed_name, with_suffix
@@ -29,7 +29,7 @@ _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
 
 
-class FolderMeta(msgspec.Struct, frozen=True):
+class DirectoryMeta(msgspec.Struct, frozen=True):
     """Whose data folder it is. Fields may be added; `format_version` rises when an older FlyQ must not read on."""
 
     format_version: int
@@ -37,7 +37,7 @@ class FolderMeta(msgspec.Struct, frozen=True):
     broker_id: int
 
 
-def read_folder_meta(fs: FileSystem, data_dir: str) -> FolderMeta | None:
+def read_folder_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
     """`flyq.meta`; None for a folder that FlyQ has not used. Raises `CorruptState` when it is damaged or of a newer
     FlyQ, `StorageFailed` when the disk fails."""
     path = f"{data_dir}/{FOLDER_META}"
@@ -56,7 +56,7 @@ def read_folder_meta(fs: FileSystem, data_dir: str) -> FolderMeta | None:
             f"{FORMAT_VERSION}: start the newer version, or this one with another folder"
         )
     try:
-        return msgspec.convert(content, FolderMeta)
+        return msgspec.convert(content, DirectoryMeta)
     except msgspec.ValidationError as error:
         raise CorruptState(f"{path} does not fit: {error}; restore it from a backup of this folder") from None
 
@@ -83,11 +83,11 @@ def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id:
 
 def write_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
     """Durably; the last step of setting up a new folder."""
-    meta = FolderMeta(FORMAT_VERSION, cluster_id, broker_id)
+    meta = DirectoryMeta(FORMAT_VERSION, cluster_id, broker_id)
     write_checked(fs, f"{data_dir}/{FOLDER_META}", _KIND, msgspec.to_builtins(meta))
 
 
-def lock_data_folder(fs: FileSystem, data_dir: str) -> FolderLock:
+def lock_data_folder(fs: FileSystem, data_dir: str) -> DirectoryLock:
     """Create it if need be and lock it. Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`,
     `StorageFailed`."""
     with translated(f"opening data folder {data_dir}", data_dir):

@@ -10,7 +10,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-def side_by_side(do: Callable[[T], R], items: Sequence[T], threads: int) -> list[R]:
+def parallel_map(do: Callable[[T], R], items: Sequence[T], threads: int) -> list[R]:
     """`do` of every item, in their order. After an error no further one is begun, and it is raised once those under
     way have ended. One item needs no other thread."""
     if len(items) < 2 or threads < 2:

@@ -15,12 +15,12 @@ from flyq.storage.files.log_types import (
 )
 from flyq.storage.log.segments import LogSegments
 from flyq.storage.log.status import LogStatus
-from flyq.storage.segment.index_check import index_fault
 from flyq.storage.segment.index_strategy import Wants
 from flyq.storage.segment.sealed_index import SealedIndex
 from flyq.storage.segment.segment import (
     Segment,
 )
+from flyq.storage.segment.verification import index_fault
 
 _ASKED = "it is to be built anew, as was asked"
 

@@ -34,7 +34,7 @@ from flyq.model.errors import (
 from flyq.model.limits import MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import BatchHeader, stamp
-from flyq.storage.compaction.backlog import CompactionBacklog, outlook_of
+from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassSource, Prepared
 from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below, marks_after
 from flyq.storage.compaction.swap import drop_swap_files, put_in_place
@@ -970,7 +970,7 @@ class Log:
     def compaction_outlook(self, now_ms: int) -> CompactionBacklog:
         """Worker: what a pass could do now, and what it must leave. Raises `InvalidConfig`, and as the view."""
         segments = self.segments
-        return outlook_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
+        return backlog_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
         """That of the first batch that no pass has seen, capped by broker time."""

@@ -33,7 +33,7 @@ class ShortWrite(OSError):
     """Fewer bytes were written than asked; the file was cut back."""
 
 
-class CutFailed(OSError):
+class TruncationFailed(OSError):
     """A failed write could not be cut back: what is behind the known end is not known."""
 
 
@@ -223,7 +223,7 @@ class Segment:
 
     def write(self, data: Buffer) -> int:
         """Append `data` whole or not at all; returns its position. After `OSError` (`ShortWrite` included) the file
-        has its old size; `CutFailed` when that could not be had."""
+        has its old size; `TruncationFailed` when that could not be had."""
         file = self._append_file or self.open_for_append()
         position = self.size
         try:
@@ -241,7 +241,7 @@ class Segment:
         try:
             file.truncate(self.size)
         except OSError as error:
-            raise CutFailed(f"cutting a failed write off {self.path} failed: {error}") from error
+            raise TruncationFailed(f"cutting a failed write off {self.path} failed: {error}") from error
 
     def note(self, position: int, base_offset: int, max_timestamp: int) -> None:
         """Index a batch that was written at `position`."""

@@ -10,25 +10,25 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.model.index_fields import parse_index_field
 from flyq.records.body import Columns
 from flyq.secondary.fields import Extractor
-from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Lot, decode_footer, encode_block
+from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Postings, decode_footer, encode_block
 from flyq.secondary.file_writer import Span, write_index
 from flyq.secondary.index_file import IndexFile
-from flyq.secondary.piece import IndexDamaged
+from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 from tests.fuzz.target import CBOR, JSON, Target, seal_end
 from tests.fuzz.targets.memory_file import MemoryFile, written
 
 
 def _index_files() -> list[bytes]:
-    few = Lot([b"a", b"ab", b"b"], [5, [6, 9, 12], 7])
-    many = Lot([b"%04d" % i for i in range(600)], range(5, 605))
+    few = Postings([b"a", b"ab", b"b"], [5, [6, 9, 12], 7])
+    many = Postings([b"%04d" % i for i in range(600)], range(5, 605))
     return [
         _index_file_of(few, Span("key", 5, 20, 1, 9, 5, 1)),
         _index_file_of(many, Span("json:a.b", 5, 700, 1, 695, 600, 0)),
     ]
 
 
-def _index_file_of(lot: Lot, span: Span) -> bytes:
+def _index_file_of(lot: Postings, span: Span) -> bytes:
     return written(lambda fs: write_index(fs, "d/i", span, [lot], lambda _: None, wall_ms=1, elapsed_ms=lambda: 2))
 
 

@@ -10,7 +10,7 @@ from flyq.secondary.file_format import FOOTER_SIZE
 from flyq.secondary.file_writer import Span, write_index
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MemoryPart
-from flyq.secondary.piece import MAX_TERM, IndexDamaged, between
+from flyq.secondary.part import MAX_TERM, IndexDamaged, between
 from flyq.storage.files.file_cache import FileCache
 from tests.support.sim_filesystem import SimFileSystem
 

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
-from flyq.secondary.merge_choice import LARGEST_BYTES, MANY_FILES, SMALL_FILES, files_to_merge
+from flyq.secondary.merging import LARGEST_BYTES, MANY_FILES, SMALL_FILES, files_to_merge
 
 
 def test_few_files_stay() -> None:

@@ -16,7 +16,7 @@ from flyq.storage.compaction.backlog import (
     YOUNG,
     CompactionBacklog,
     HeldBack,
-    outlook_of,
+    backlog_of,
     verdict,
 )
 from flyq.storage.compaction.strategy import CompactionView, compactable, segments_on_demand
@@ -41,7 +41,7 @@ def look(
     settings = settings or config()
     segments = [SegmentInfo(10 * n, 10 * n + 10, s, newest + n, n < len(sizes) - 1) for n, s in enumerate(sizes)]
     view = CompactionView(compactable(segments, settings, NOW, high), clean, -1, due)
-    return outlook_of(segments, view, settings, NOW, high)
+    return backlog_of(segments, view, settings, NOW, high)
 
 
 def test_the_active_segment_is_held_back() -> None:
@@ -93,7 +93,7 @@ def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
     segments = [
         SegmentInfo(0, 10, 100, NOW, True), SegmentInfo(10, 20, 70, 0, True), SegmentInfo(20, 20, 0, -1, False),
     ]  # fmt: skip
-    found = outlook_of(segments, CompactionView((), 0, -1, False), settings, NOW, 20)
+    found = backlog_of(segments, CompactionView((), 0, -1, False), settings, NOW, 20)
     assert found.held == (HeldBack(YOUNG, 170, 2),)
 
 

@@ -18,7 +18,7 @@ from flyq.model.errors import (
 from flyq.storage.datadir.directory import (
     FOLDER_META,
     FORMAT_VERSION,
-    FolderMeta,
+    DirectoryMeta,
     check_folder_meta,
     discard_folders,
     holds_records,
@@ -45,7 +45,7 @@ def test_a_new_folder_is_new_and_then_ours(fs: SimFileSystem) -> None:
     assert not check_folder_meta(fs, "/d", "c1", 1)
     write_folder_meta(fs, "/d", "c1", 1)
     fs.crash("lose")
-    assert read_folder_meta(fs, "/d") == FolderMeta(FORMAT_VERSION, "c1", 1)
+    assert read_folder_meta(fs, "/d") == DirectoryMeta(FORMAT_VERSION, "c1", 1)
     assert check_folder_meta(fs, "/d", "c1", 1)
 
 

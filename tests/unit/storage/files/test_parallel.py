@@ -6,19 +6,19 @@ import threading
 
 import pytest
 
-from flyq.storage.files.parallel import side_by_side
+from flyq.storage.files.parallel import parallel_map
 
 
 def test_results_keep_their_order() -> None:
-    assert side_by_side(lambda n: n * n, range(50), threads=4) == [n * n for n in range(50)]
-    assert side_by_side(lambda n: n, [], threads=4) == []
+    assert parallel_map(lambda n: n * n, range(50), threads=4) == [n * n for n in range(50)]
+    assert parallel_map(lambda n: n, [], threads=4) == []
 
 
 def test_several_run_at_once_and_one_runs_here() -> None:
     both = threading.Barrier(2, timeout=10)
-    side_by_side(lambda _: both.wait(), [1, 2], threads=2)
-    assert side_by_side(lambda _: threading.current_thread(), [1], threads=4) == [threading.current_thread()]
-    assert set(side_by_side(lambda _: threading.current_thread(), [1, 2], threads=1)) == {threading.current_thread()}
+    parallel_map(lambda _: both.wait(), [1, 2], threads=2)
+    assert parallel_map(lambda _: threading.current_thread(), [1], threads=4) == [threading.current_thread()]
+    assert set(parallel_map(lambda _: threading.current_thread(), [1, 2], threads=1)) == {threading.current_thread()}
 
 
 def test_an_error_is_raised_when_those_under_way_have_ended() -> None:
@@ -34,5 +34,5 @@ def test_an_error_is_raised_when_those_under_way_have_ended() -> None:
         ended.append(number)
 
     with pytest.raises(ValueError, match="the first"):
-        side_by_side(work, range(2), threads=2)
+        parallel_map(work, range(2), threads=2)
     assert ended == [1]

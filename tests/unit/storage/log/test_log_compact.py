@@ -11,7 +11,7 @@ from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog, RecordTooLarge, StorageFull
 from flyq.model.topic_config import TopicConfig
-from flyq.records import thinning
+from flyq.records import rewrite
 from flyq.records.builder import encode_batch
 from flyq.records.header import iter_headers, parse_header
 from flyq.records.reader import read_records
@@ -298,7 +298,7 @@ def test_a_batch_that_becomes_too_large_stops_the_pass(log: Log, monkeypatch: py
     append(log, b"k", b"1")
     log.roll()
     log.high_watermark = log.log_end_offset
-    monkeypatch.setattr(thinning, "MAX_BATCH_BYTES", 80)
+    monkeypatch.setattr(rewrite, "MAX_BATCH_BYTES", 80)
     done = begin(log)
     done.learn()
     with pytest.raises(RecordTooLarge, match="superseded"):

@@ -11,9 +11,9 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog, LogClosed
 from flyq.storage.log.log import Log
 from flyq.storage.segment.active_index import ActiveIndex
-from flyq.storage.segment.index_check import index_fault
 from flyq.storage.segment.index_format import OFFSETS, TIMES, Footer, encode_sealed
 from flyq.storage.segment.segment import Segment
+from flyq.storage.segment.verification import index_fault
 from tests.unit.storage.log_helpers import NOW, check_dense, config, fill, new_log, reopen
 
 FS = OsFileSystem()

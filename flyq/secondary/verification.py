@@ -13,8 +13,8 @@ from flyq.model.index_fields import IndexField
 from flyq.records.header import iter_headers
 from flyq.secondary.field_index import AnyPiece
 from flyq.secondary.fields import Extractor
+from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
-from flyq.secondary.piece import MAX_TERM, IndexDamaged
 from flyq.storage.files.log_types import IndexGap
 
 PAIRS_AT_ONCE = 200_000

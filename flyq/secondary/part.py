@@ -22,7 +22,7 @@ class IndexDamaged(Exception):
     """An index file is missing or damaged: it is removed, and its span is indexed again."""
 
 
-class Piece(Protocol):
+class IndexPart(Protocol):
     """See the module."""
 
     @property
