@@ -1,1 +1,1 @@
-"""The seams with the machine: files and clocks, each with a simulated twin. Nothing else touches them."""
+"""Interfaces to the operating system: files, clocks and processes. Tests substitute simulated ones."""

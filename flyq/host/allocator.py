@@ -1,9 +1,8 @@
-"""Buffers of megabytes that come and go all the time, without the system giving the memory back and forth.
+"""Raises glibc's mmap threshold so that large buffers are reused.
 
-glibc hands every block above a threshold (128 KiB at first) back to the system when it is freed, and the next one is
-faulted in again page by page: measured here, encoding a batch of 1 MiB took 1.2 ms that way, 0.2 ms without. The
-threshold follows the largest such block that was freed, up to 32 MiB, so freeing one that was never touched raises it.
-Costs some microseconds and no memory; afterwards up to twice its size may stay with the process after a peak.
+glibc unmaps freed blocks above the threshold (initially 128 KiB), so each new one causes page faults. The threshold
+follows the largest freed block, up to 32 MiB, and freeing an untouched block raises it at no cost. Afterwards the
+process may retain up to twice that size after a peak.
 """
 
 from __future__ import annotations

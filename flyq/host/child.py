@@ -1,4 +1,4 @@
-"""A program of ours as a process beside this one, and what it says in a file."""
+"""Runs a FlyQ program as a child process and captures its output in a file."""
 
 from __future__ import annotations
 

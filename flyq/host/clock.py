@@ -1,4 +1,4 @@
-"""The clock seam. Machines take `now` as an argument; only shells read a clock."""
+"""The clock interface. State machines take `now` as an argument; only their drivers read a clock."""
 
 from __future__ import annotations
 

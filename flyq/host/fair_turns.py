@@ -1,8 +1,7 @@
-"""A thread that reads much lets the others run, an event loop for one.
+"""Makes a thread that reads heavily yield the GIL to other threads.
 
-A read from the page cache gives up the interpreter for less time than another thread needs to wake, and whoever waits
-for it begins to wait anew each time it is given up: one busy reader held up an event loop for as long as a second. A
-short rest every few milliseconds, as between threads that only compute, costs the reader 2 % of its time.
+A page-cache read releases the GIL too briefly for another thread to wake, but restarts that thread's switch timer,
+which can starve the event loop. A short sleep every few milliseconds costs the reader about 2%.
 """
 
 from __future__ import annotations

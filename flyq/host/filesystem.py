@@ -1,12 +1,12 @@
-"""The filesystem seam: all that FlyQ asks of a disk.
+"""The file system interface.
 
-Paths are plain strings. Every call may block except `File.pread_cached`, so only worker threads (and start-up)
-call the rest; `append` is the exception, it copies into the page cache and is called on the event loop.
+Paths are strings. Only `File.pread_cached` and `append`, which copies into the page cache, are called on the event
+loop. Other calls may block, and run in worker threads or at startup.
 
-Durability, the contract that the simulated twin holds against the code:
-- appended or truncated bytes survive a power cut only after `File.sync`;
-- a created, renamed or removed name survives only after `sync_dir` of its folder;
-- a file renamed over another is, after a power cut, the old or the new one, whole as far as each was synced.
+The durability contract, which the simulated file system enforces:
+- appends and truncations survive a power failure only after `File.sync`;
+- creations, renames and removals survive only after `sync_dir` of the directory;
+- after a power failure, a file replaced by rename is the old or the new one, intact as far as it was synced.
 
 Errors are `OSError` with the usual errno. Callers translate them; a failed `sync` is never retried (S3).
 """

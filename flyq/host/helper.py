@@ -1,6 +1,6 @@
-"""A helper: a process that answers one question at a time, for work that may take too long, or too much memory.
+"""A subprocess that handles one request at a time, for work that may use too much time or memory.
 
-It has no threads of ours, no open files and no secrets in its environment. Who asks it for too long ends it.
+It inherits no threads, open files or secrets. The caller terminates it when a request times out.
 """
 
 from __future__ import annotations

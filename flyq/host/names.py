@@ -1,9 +1,7 @@
-"""Host names to addresses, without letting a name that nobody answers for hold up anything else.
+"""Resolves host names without letting a slow lookup block others.
 
-The system's look-up blocks a thread, for ten seconds or more when no name server answers, and cannot be interrupted.
-Event loops keep a few threads for it that they share with other work and wait for at the end: a broker that dials a
-peer whose name is gone would fill them, hear of no other name any more, and not come to its end. Here a name has one
-thread at most, however many ask and give up, and nobody waits for it.
+A lookup cannot be interrupted and can take over ten seconds. In the event loop's shared executor, retries for one name
+would occupy every thread and delay shutdown. Here each name has at most one thread, which is never joined.
 """
 
 from __future__ import annotations
@@ -52,7 +50,9 @@ def _work(key: tuple[str, int], outcome: Future[list[HostAddress]]) -> None:
     try:
         found = _ask(*key)
     except Exception as error:  # a name that cannot be encoded is a UnicodeError
-        wrong = error if isinstance(error, OSError) else socket.gaierror(socket.EAI_NONAME, f"no host name: {error}")
+        wrong = (
+            error if isinstance(error, OSError) else socket.gaierror(socket.EAI_NONAME, f"invalid host name: {error}")
+        )
         _end(key)
         outcome.set_exception(wrong)
     else:

@@ -1,4 +1,4 @@
-"""The real filesystem."""
+"""The `FileSystem` implementation backed by the operating system."""
 
 from __future__ import annotations
 
@@ -136,8 +136,8 @@ class OsDirectoryLock:
             holder = os.pread(self._fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
             os.close(self._fd)
             raise DataFolderLocked(
-                f"data folder {folder} is in use by another broker (pid {holder}); "
-                "stop it, or start this one with another folder"
+                f"data directory {folder} is in use by another broker (pid {holder}); stop that broker or use another "
+                "directory"
             ) from None
         os.ftruncate(self._fd, 0)
         os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)

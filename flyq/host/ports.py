@@ -1,4 +1,4 @@
-"""Ports for brokers that will be started on this machine, and started again on the same ones."""
+"""Finds free ports that local brokers can keep across restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the system tells of this process, and of the filesystem below a folder; only Linux tells all."""
+"""Process and file system statistics. Some are available only on Linux."""
 
 from __future__ import annotations
 

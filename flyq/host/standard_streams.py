@@ -1,4 +1,4 @@
-"""Standard input, output and error of a process whose streams are closed or not in UTF-8."""
+"""Handles standard streams that are closed or not UTF-8."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Record batches: header, columnar body, builder, compression, validation (DESIGN 4)."""
+"""Record batches: header, columnar body, builder, compression and validation."""

@@ -4,7 +4,7 @@
 - keys: null (none has one) or an array of byte strings and nulls
 - values: an array of byte strings and nulls (null = tombstone)
 - headers: null or an array of (null or `[[name, value], ...]`)
-- offsets: null (dense) or little-endian i32 deltas from base_offset, rising (a compacted batch)
+- offsets: null (dense) or little-endian i32 deltas from base_offset, increasing (a compacted batch)
 
 cbor2 encodes and decodes a whole column in one C call; nothing here loops over plain records.
 """
@@ -132,7 +132,7 @@ def _column(body: Buffer, stream: io.BytesIO, count: int, *, depth: int) -> Any:
         return None
     announced = array_length(body, at)
     if announced is not None and (depth == 0 or announced != count):
-        raise CorruptBatch(f"a column announces {announced} entries, the batch has {count} records")
+        raise CorruptBatch(f"a column declares {announced} entries, but the batch has {count} records")
     return decode_next(stream, max_depth=max(depth, 1))
 
 
@@ -150,7 +150,7 @@ def _unpack(name: str, code: str, column: Any, count: int) -> array[int] | None:
         return None
     result: array[int] = array(code)
     if type(column) is not bytes or len(column) != count * result.itemsize:
-        raise CorruptBatch(f"the {name} column does not hold {count} entries")
+        raise CorruptBatch(f"the {name} column does not contain {count} entries")
     result.frombytes(column)
     if sys.byteorder == "big":
         result.byteswap()
@@ -159,26 +159,26 @@ def _unpack(name: str, code: str, column: Any, count: int) -> array[int] | None:
 
 def _byte_strings(name: str, column: Any, count: int) -> list[bytes | None]:
     if type(column) is not list or len(column) != count:
-        raise CorruptBatch(f"the {name} column does not hold {count} entries")
+        raise CorruptBatch(f"the {name} column does not contain {count} entries")
     if not set(map(type, column)) <= _BYTES_OR_NULL:
-        raise CorruptBatch(f"the {name} column holds something else than byte strings and nulls")
+        raise CorruptBatch(f"the {name} column must contain only byte strings and nulls")
     return column
 
 
 def _offsets(column: Any, count: int) -> array[int] | None:
     deltas = _unpack("offsets", "i", column, count)
     if deltas is not None and any(a >= b for a, b in pairwise(deltas)):
-        raise CorruptBatch("the offsets column does not rise")
+        raise CorruptBatch("the offsets column is not strictly increasing")
     return deltas
 
 
 def _headers(column: Any, count: int) -> list[Headers | None]:
     if type(column) is not list or len(column) != count:
-        raise CorruptBatch(f"the headers column does not hold {count} entries")
+        raise CorruptBatch(f"the headers column does not contain {count} entries")
     try:
         return [None if entry is None else _record_headers(entry) for entry in column]
     except (TypeError, ValueError):
-        raise CorruptBatch("the headers column holds something else than [name, value] pairs") from None
+        raise CorruptBatch("the headers column must contain only [name, value] pairs") from None
 
 
 def _record_headers(entry: list[list[Any]]) -> Headers:

@@ -1,4 +1,4 @@
-"""Records in, one batch out. Columns are gathered as they come, so that sealing is a few C calls."""
+"""Builds a record batch. Columns are filled as records arrive, so encoding takes only a few C calls."""
 
 from __future__ import annotations
 
@@ -92,13 +92,13 @@ def _headers_size(headers: Headers) -> int:
     size = 5
     try:
         if len(headers) > MAX_HEADERS_PER_RECORD:
-            raise InvalidRecord(f"a record has at most {MAX_HEADERS_PER_RECORD} headers, this one has {len(headers)}")
+            raise InvalidRecord(f"a record can have at most {MAX_HEADERS_PER_RECORD} headers, got {len(headers)}")
         for name, value in headers:
             if type(name) is not str or not (value is None or type(value) is bytes):
-                raise InvalidRecord("a header is a pair of a str and bytes (or None)")
+                raise InvalidRecord("a header must be a pair of a str name and a bytes or None value")
             size += 11 + len(name.encode()) + len(value or b"")
     except (TypeError, ValueError):
-        raise InvalidRecord("headers are a sequence of (name, value) pairs; names must be valid text") from None
+        raise InvalidRecord("headers must be a sequence of (name, value) pairs; names must be valid text") from None
     return size
 
 
@@ -121,14 +121,14 @@ def encode_batch(
     offsets are for compacted batches. Without `checksum` it is not whole before `stamp_producer`."""
     count = len(values)
     if not 0 < count <= MAX_RECORDS_PER_BATCH:
-        raise RecordTooLarge(f"a batch holds 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
+        raise RecordTooLarge(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
     if headers is not None and sum([len(h) for h in headers if h]) > MAX_HEADER_PAIRS_PER_BATCH:
-        raise RecordTooLarge(f"the records of a batch have at most {MAX_HEADER_PAIRS_PER_BATCH} headers together")
+        raise RecordTooLarge(f"a batch can have at most {MAX_HEADER_PAIRS_PER_BATCH} headers in total")
     base = low = top = timestamps[0]
     if timestamps.count(base) < len(timestamps):
         low, top = min(timestamps), max(timestamps)
     if low < 0 or top > _LARGEST_TIMESTAMP:
-        raise InvalidRecord(f"a timestamp is milliseconds since 1970, not {low if low < 0 else top}")
+        raise InvalidRecord(f"a timestamp must be in milliseconds since 1970, not {low if low < 0 else top}")
     deltas = None if low == top else _deltas(timestamps, runs)
     if keys is not None and keys.count(None) == count:
         keys = None

@@ -1,7 +1,7 @@
-"""Codecs of a batch body. A compressed body is a u32 (big-endian) with the plain size, then the compressed bytes:
-so the size is known and bounded before anything is allocated, and inflating more than that fails.
+"""Compression codecs for batch bodies: gzip, zstd and lz4 frames, and raw snappy.
 
-gzip and zstd are their standard frames, lz4 is the lz4 frame format, snappy the raw format.
+A compressed body starts with its uncompressed size (big-endian u32), which is checked before memory is allocated.
+Decompressing to more than that size fails.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def codec_number(name: str) -> int:
     try:
         return _BY_NAME[name]
     except KeyError:
-        raise UnsupportedCodec(f"there is no compression codec {name!r}{did_you_mean(name, _BY_NAME)}") from None
+        raise UnsupportedCodec(f"unknown compression codec {name!r}{did_you_mean(name, _BY_NAME)}") from None
 
 
 def codec_name(number: int) -> str:
@@ -62,10 +62,10 @@ def plain_size(number: int, stored: Buffer) -> int:
     if number == NONE:
         return len(stored)
     if len(stored) < _SIZE.size:
-        raise CorruptBatch("a compressed body is too short to name its size")
+        raise CorruptBatch("the compressed body is too short to contain its size prefix")
     size = int(_SIZE.unpack_from(stored)[0])
     if size > MAX_DECOMPRESSED_BYTES:
-        raise CorruptBatch(f"a batch body would inflate to {size} bytes; the limit is {MAX_DECOMPRESSED_BYTES}")
+        raise CorruptBatch(f"the batch body would decompress to {size} bytes; the limit is {MAX_DECOMPRESSED_BYTES}")
     return size
 
 
@@ -81,9 +81,9 @@ def decompress(number: int, stored: Buffer) -> Buffer:
     try:
         written = codec.into(memoryview(stored)[_SIZE.size :], target)
     except (DecompressionError, ValueError, OSError, OverflowError) as error:
-        raise CorruptBatch(f"a {codec_name(number)} body does not inflate: {error}") from None
+        raise CorruptBatch(f"cannot decompress the {codec_name(number)} body: {error}") from None
     if written != size:
-        raise CorruptBatch(f"a {codec_name(number)} body inflates to {written} bytes, not the {size} it names")
+        raise CorruptBatch(f"the {codec_name(number)} body decompresses to {written} bytes, but declares {size}")
     return target
 
 
@@ -101,4 +101,4 @@ def _codec(number: int) -> Codec:
     try:
         return codecs[codec_name(number)]
     except KeyError:
-        raise UnsupportedCodec(f"compression codec {number} is not known to this version") from None
+        raise UnsupportedCodec(f"compression codec {number} is not supported by this version") from None

@@ -1,7 +1,7 @@
-"""The 61 bytes in front of every record batch, with the field order of Kafka's RecordBatch v2, big-endian.
+"""The 61-byte batch header: big-endian, in the field order of Kafka's RecordBatch v2.
 
-`base_offset` and `leader_epoch` stand outside the CRC: a leader stamps them without touching the records (S1).
-`batch_length` counts the bytes after itself, as in Kafka: a whole batch has `batch_length + 12` bytes.
+The CRC excludes `base_offset` and `leader_epoch`, so a leader can set them without reading the records (S1). As in
+Kafka, `batch_length` counts the bytes that follow it: a batch has `batch_length + 12` bytes.
 """
 
 from __future__ import annotations
@@ -93,7 +93,9 @@ def parse_header(data: Buffer, at: int = 0) -> BatchHeader:
     try:
         return tuple.__new__(BatchHeader, HEADER.unpack_from(data, at))  # `_make` without its Python
     except struct.error:
-        raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, {max(len(data) - at, 0)} are there") from None
+        raise CorruptBatch(
+            f"a batch header needs {HEADER_SIZE} bytes, but only {max(len(data) - at, 0)} are available"
+        ) from None
 
 
 def claimed_size(data: Buffer, at: int) -> int:
@@ -127,7 +129,8 @@ def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
     """Raise `CorruptBatch` when lengths or deltas cannot be: bounds come before anything that trusts them."""
     if header.batch_length < HEADER_SIZE - PREFIX_SIZE or header.size > limit:
         raise CorruptBatch(
-            f"batch at offset {header.base_offset} claims {header.size} bytes; allowed are {HEADER_SIZE} to {limit}",
+            f"batch at offset {header.base_offset} declares {header.size} bytes; the valid range is {HEADER_SIZE} to "
+            f"{limit}",
             {"offset": header.base_offset},
         )
     if header.last_offset_delta < 0 or header.base_offset < 0 or header.record_count < 0:
@@ -138,19 +141,19 @@ def check_batch(data: Buffer, at: int, available: int, *, limit: int = MAX_BATCH
     """The header of the batch at `at`, of whose bytes `available` are there, after lengths, magic and CRC were
     checked. Raises `CorruptBatch`."""
     if available < HEADER_SIZE:
-        raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, {available} are there")
+        raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, but only {available} are available")
     header = parse_header(data, at)
     check_bounds(header, limit)
     if header.size > available:
         raise CorruptBatch(
-            f"batch at offset {header.base_offset} has {header.size} bytes, {available} are there",
+            f"batch at offset {header.base_offset} declares {header.size} bytes, but only {available} are available",
             {"offset": header.base_offset},
         )
     if header.magic not in (MAGIC, MAGIC_KAFKA):
-        raise CorruptBatch(f"batch at offset {header.base_offset} has the unknown format {header.magic}")
+        raise CorruptBatch(f"batch at offset {header.base_offset} has unknown format {header.magic}")
     if computed_crc(data, at, header.size) != header.crc:
         raise CorruptBatch(
-            f"batch of offsets {header.base_offset} to {header.last_offset} fails its checksum",
+            f"checksum mismatch in the batch at offsets {header.base_offset} to {header.last_offset}",
             {"offset": header.base_offset, "last_offset": header.last_offset},
         )
     return header

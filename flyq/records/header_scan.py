@@ -1,4 +1,4 @@
-"""Walks the headers column of a large body without making anything of it: its cost is known before it is paid."""
+"""Checks the headers column of a large body against the limits before it is decoded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def check_header_column(body: Buffer, at: int, records: int) -> None:
         return
     count, at = _head(body, at, _ARRAY)
     if count != records:
-        raise CorruptBatch(f"the headers column announces {count} entries, the batch has {records} records")
+        raise CorruptBatch(f"the headers column declares {count} entries, but the batch has {records} records")
     pairs = 0
     for _ in range(records):
         if body[at : at + 1] == b"\xf6":
@@ -29,8 +29,8 @@ def check_header_column(body: Buffer, at: int, records: int) -> None:
         pairs += count
         if count > MAX_HEADERS_PER_RECORD or pairs > MAX_HEADER_PAIRS_PER_BATCH:
             raise CorruptBatch(
-                f"a record has {count} headers and the batch {pairs} so far; allowed are {MAX_HEADERS_PER_RECORD} and "
-                f"{MAX_HEADER_PAIRS_PER_BATCH}"
+                f"too many headers: {count} in one record (limit {MAX_HEADERS_PER_RECORD}), at least {pairs} in the "
+                f"batch (limit {MAX_HEADER_PAIRS_PER_BATCH})"
             )
         for _ in range(count):
             at = _skip_pair(body, at)
@@ -38,7 +38,7 @@ def check_header_column(body: Buffer, at: int, records: int) -> None:
 
 def _skip_pair(body: Buffer, at: int) -> int:
     if at >= len(body) or body[at] != _PAIR:
-        raise CorruptBatch("the headers column holds something else than [name, value] pairs")
+        raise CorruptBatch("the headers column must contain only [name, value] pairs")
     size, at = _head(body, at + 1, _TEXT)
     at += size
     if at < len(body) and body[at] == _NULL:
@@ -50,11 +50,11 @@ def _skip_pair(body: Buffer, at: int) -> int:
 def _head(body: Buffer, at: int, major: int) -> tuple[int, int]:
     """(argument of the item's head, position behind the head)."""
     if at >= len(body) or body[at] >> 5 != major:
-        raise CorruptBatch("the headers column holds something else than [name, value] pairs")
+        raise CorruptBatch("the headers column must contain only [name, value] pairs")
     short = body[at] & 31
     if short < 24:
         return short, at + 1
     width = _WIDTHS.get(short)
     if width is None or at + 1 + width > len(body):
-        raise CorruptBatch("the headers column is cut or not in definite form")
+        raise CorruptBatch("the headers column is truncated or is not definite-length CBOR")
     return int.from_bytes(body[at + 1 : at + 1 + width], "big"), at + 1 + width

@@ -1,4 +1,4 @@
-"""Records as JSON values: text stays readable, and nothing is lost."""
+"""Lossless JSON representation of records that keeps text readable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Record types for producing and for reading a log."""
+"""Record types for producing and reading."""
 
 from __future__ import annotations
 

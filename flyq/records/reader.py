@@ -1,4 +1,4 @@
-"""A batch in, records out."""
+"""Decodes records and timestamps from batches."""
 
 from __future__ import annotations
 
@@ -19,9 +19,11 @@ def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
     far or disagrees with its header."""
     where = {"offset": header.base_offset, "last_offset": header.last_offset}
     if header.magic != MAGIC:
-        raise CorruptBatch(f"batch at offset {header.base_offset} has a body of format {header.magic}", where)
+        raise CorruptBatch(f"batch at offset {header.base_offset} has unsupported body format {header.magic}", where)
     if header.record_count > MAX_RECORDS_PER_BATCH:
-        raise CorruptBatch(f"a batch of {header.record_count} records is over the limit {MAX_RECORDS_PER_BATCH}", where)
+        raise CorruptBatch(
+            f"a batch of {header.record_count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}", where
+        )
     try:
         body = decompress(header.codec, memoryview(batch)[HEADER_SIZE : header.size])
         columns = decode_body(body, header.record_count)
@@ -30,9 +32,9 @@ def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
         raise type(error)(message, where) from None
     if columns.offsets is None:
         if header.record_count != header.last_offset_delta + 1:
-            raise CorruptBatch(f"batch at offset {header.base_offset} counts its records wrongly", where)
+            raise CorruptBatch(f"batch at offset {header.base_offset} has an incorrect record count", where)
     elif len(columns.offsets) and not 0 <= columns.offsets[0] <= columns.offsets[-1] <= header.last_offset_delta:
-        raise CorruptBatch(f"batch at offset {header.base_offset} holds offsets beyond its end", where)
+        raise CorruptBatch(f"batch at offset {header.base_offset} contains offsets beyond its last offset", where)
     return columns
 
 
@@ -72,10 +74,24 @@ def read_records(data: Buffer) -> Iterator[StoredRecord]:
 
 
 def serialize_body(batch: Buffer) -> bytes:
-    """The body of a batch as stored (what follows the header)."""
+    """Extract the body of a batch.
+
+    Args:
+        batch: One encoded batch.
+
+    Returns:
+        The bytes after the header, as stored.
+    """
     return bytes(memoryview(batch)[HEADER_SIZE:])
 
 
 def serialize_with_len(batch: Buffer) -> bytes:
-    """The whole batch with base offset and length in front: one `[offset][len][message]` frame of the log."""
+    """Serialize a batch as a log frame.
+
+    Args:
+        batch: One encoded batch.
+
+    Returns:
+        The whole batch, which starts with its base offset and length.
+    """
     return bytes(batch)

@@ -1,6 +1,6 @@
-"""Batches that compaction rewrites: with fewer records, or with none (S8).
+"""Rewrites a batch with fewer or no records for compaction (S8).
 
-What others count by stays: base_offset, last_offset_delta, leader epoch and the producer's fields.
+The base offset, last offset delta, leader epoch and producer fields are preserved.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def thin_batch(header: BatchHeader, columns: Columns, kept: Sequence[int]) -> by
         if HEADER_SIZE + len(packed) <= MAX_BATCH_BYTES:
             return _sealed(header, packed, codec, base, base + max(times), len(kept))
     raise RecordTooLarge(
-        f"the batch of offsets {header.base_offset} to {header.last_offset} would have {len(packed)} bytes without the "
-        f"records that are superseded; at most {MAX_BATCH_BYTES} are allowed"
+        f"the batch at offsets {header.base_offset} to {header.last_offset} would be {HEADER_SIZE + len(packed)} "
+        f"bytes after compaction; the limit is {MAX_BATCH_BYTES}"
     )
 
 

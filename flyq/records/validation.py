@@ -1,7 +1,6 @@
-"""What a broker checks of batches that a client wants appended: header fields, lengths, CRC, counts.
+"""Validates produced batches: header fields, lengths, CRC and record counts.
 
-Bodies stay opaque: the cheapest plausibility (every record takes at least one byte) is all that is asked of them
-here; a topic with `validate.records=full` decodes them too.
+Bodies are only checked to have at least one byte per record; `validate.records=full` also decodes them.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ def check_produced(data: Buffer, max_batch_bytes: int = MAX_BATCH_BYTES) -> list
     found: list[tuple[int, BatchHeader]] = []
     at, end = 0, len(data)
     if not end:
-        raise InvalidBatch("a produce request holds no batch for the partition")
+        raise InvalidBatch("the produce request contains no batch for the partition")
     while at < end:
         if end - at >= HEADER_SIZE and (size := claimed_size(data, at)) > max_batch_bytes:
             raise RecordTooLarge(
-                f"a batch of {size} bytes is over max.message.bytes={max_batch_bytes} of the topic",
+                f"a batch of {size} bytes exceeds the topic's max.message.bytes={max_batch_bytes}",
                 {"size": size, "limit": max_batch_bytes},
             )
         header = check_batch(data, at, end - at)
@@ -62,28 +61,30 @@ def check_keys(data: Buffer, batches: list[tuple[int, BatchHeader]]) -> None:
         keys = decode_columns(view[at : at + header.size], header).keys
         if keys is None or None in keys:
             number = 0 if keys is None else keys.index(None)
-            raise KeyRequired(f"record {number} of a batch has no key; a compacted topic takes none without")
+            raise KeyRequired(f"record {number} of a batch has no key; compacted topics require keys")
 
 
 def _check_fields(header: BatchHeader, body: memoryview) -> None:
     if header.magic != MAGIC:
-        raise InvalidBatch(f"a client produces batches of format {MAGIC}, not {header.magic}")
+        raise InvalidBatch(f"produced batches must have format {MAGIC}, not {header.magic}")
     if header.attributes & ~CODEC_MASK:
         raise InvalidBatch(f"a client may set only the codec in the attributes, not {header.attributes:#x}")
     if not is_known(header.codec):
-        raise UnsupportedCodec(f"compression codec {header.codec} is not known to this broker")
+        raise UnsupportedCodec(f"compression codec {header.codec} is not supported by this broker")
     if not 0 < header.record_count <= MAX_RECORDS_PER_BATCH:
-        raise InvalidBatch(f"a batch holds 1 to {MAX_RECORDS_PER_BATCH} records, not {header.record_count}")
+        raise InvalidBatch(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {header.record_count}")
     if header.last_offset_delta != header.record_count - 1:
-        raise InvalidBatch(f"last_offset_delta {header.last_offset_delta} and {header.record_count} records disagree")
+        raise InvalidBatch(
+            f"last_offset_delta {header.last_offset_delta} does not match the record count {header.record_count}"
+        )
     if not 0 <= header.base_timestamp <= header.max_timestamp <= _LARGEST_TIMESTAMP:
-        raise InvalidBatch(f"timestamps {header.base_timestamp} to {header.max_timestamp} cannot be")
+        raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {header.max_timestamp}")
     if header.producer_id < NO_PRODUCER:
-        raise InvalidBatch(f"producer id {header.producer_id} cannot be")
+        raise InvalidBatch(f"invalid producer id {header.producer_id}")
     if header.producer_id != NO_PRODUCER and (header.producer_epoch < 0 or header.base_sequence < 0):
         raise InvalidBatch(
-            f"producer id {header.producer_id} comes with the epoch {header.producer_epoch} and the sequence "
-            f"{header.base_sequence}; both start at 0"
+            f"producer id {header.producer_id} has epoch {header.producer_epoch} and sequence {header.base_sequence}; "
+            "neither may be negative"
         )
     try:
         size = plain_size(header.codec, body)

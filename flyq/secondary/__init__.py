@@ -1,1 +1,1 @@
-"""Secondary indexes: records by key, header, or a place in their JSON or CBOR."""
+"""Secondary indexes: find records by key, header, or a JSON or CBOR path."""

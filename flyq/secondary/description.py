@@ -1,4 +1,4 @@
-"""A field's index in numbers."""
+"""Statistics of a field's index."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The index of one field of a partition: its parts, what they cover, and what is missing.
+"""The index of one field in a partition.
 
-Parts are files and parts in memory, in order and disjoint; what none of them covers is a gap. One thread builds, others
-look things up: the list of parts is a tuple that is replaced as a whole, under the lock of the partition's index.
+It consists of ordered, disjoint parts in files or memory; uncovered offsets are gaps. One thread builds while others
+search, so the tuple of parts is replaced as a whole under the partition index's lock.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""What a field finds in records: terms, as bytes. One function for building an index and for checking its hits, so that
-both say the same of every record.
+"""Extracts index terms from records. Indexing and match verification share this code so that they agree.
 
-- key: its bytes; header:NAME: every value of that name.
-- json, cbor: the scalar at the path (strings as UTF-8, byte strings as they are, numbers and booleans as JSON writes
-  them), or each scalar of the array there. Null, a map, or nothing at the path is no term, and no failure.
+- key: its bytes; header:NAME: every value of that header.
+- json, cbor: the scalar at the path, or each scalar of an array. Strings are UTF-8, bytes are unchanged, and numbers
+  and booleans use JSON notation. Null, a map or a missing path yields no term and no error.
 
-What cannot be read (no JSON, strict CBOR only, too large, too deep, too many terms) is counted and has no terms; so a
-look-up does not find it, whether by index or by scan.
+Unreadable values (invalid JSON, non-strict CBOR, too large, too deep, too many terms) are counted and yield no terms,
+so neither an index lookup nor a scan finds them.
 """
 
 from __future__ import annotations

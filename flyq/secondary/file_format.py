@@ -1,17 +1,16 @@
-"""The file of an index part: immutable, sorted by term, every byte under a checksum.
+"""The secondary index file format: immutable, sorted by term and fully checksummed.
 
-    blocks       of at most 256 entries: their number (2), the length of each term (1 each), the number of places of
-                 each (1 each), the terms, the places, each less `base` (4 each), and the CRC-32C of all this (4)
-    table        for each block: its position (8), where the name of its first term stands in `names` (4), how many
+    blocks       of at most 256 entries: their number (2), the length of each term (1 each), the offset count of
+                 each (1 each), the terms, the offsets relative to `base` (4 each), and the CRC-32C of all this (4)
+    table        for each block: its position (8), the position of its first term in `names` (4), how many
                  entries are before it (4)
     names        for each block: length (1) and its first term
     marks        for each entry: the CRC-16/XMODEM of its term (2)
     field        the field's text, UTF-8
     footer       92 bytes, see `Footer`; the CRC-32C of table to field, and of the footer before itself
 
-All integers are big-endian. A term with many places has several entries. Marks say nearly always that a term is not
-there, or where it stands in its block, without a read of the block. Columns are what makes building cheap: a few calls
-for a block, instead of some for each term.
+All integers are big-endian. A term with many offsets has several entries. The marks usually rule out a term, or
+locate it in its block, without reading the block. The columnar layout lets a whole block be built in a few calls.
 """
 
 from __future__ import annotations
@@ -143,7 +142,7 @@ class Block:
     def __init__(self, data: memoryview, base: int) -> None:
         end = len(data) - _CRC.size
         if not 2 < end <= _LARGEST_BLOCK or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-            raise ValueError("the checksum of a block is wrong")
+            raise ValueError("block checksum mismatch")
         count = _COUNT.unpack_from(data)[0]
         self._base = base
         self._lengths = bytes(data[2 : 2 + count])
@@ -152,7 +151,7 @@ class Block:
         self._places_at = self._terms_at + sum(self._lengths)
         self._data = data
         if self._places_at + 4 * sum(self._counts) != end:
-            raise ValueError("the columns of a block do not fit it")
+            raise ValueError("the column lengths do not match the block size")
 
     def term(self, entry: int) -> bytes:
         """Of one entry."""

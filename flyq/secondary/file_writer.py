@@ -1,4 +1,4 @@
-"""Writes the file of an index part, piece by piece, and gives it its name when it is durable."""
+"""Writes an index file incrementally and renames it once it is durable."""
 
 from __future__ import annotations
 

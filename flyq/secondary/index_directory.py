@@ -1,6 +1,6 @@
-"""The folder of a partition's index files, `<partition folder>/lookup/`: names, and what is there after a start.
+"""Names and loads the index files in `<partition directory>/lookup/`.
 
-Nothing in it is needed: what is missing, damaged or unknown is removed, and built again from the log.
+They are derived data: damaged or unknown files are removed, and missing ranges are rebuilt from the log.
 """
 
 from __future__ import annotations

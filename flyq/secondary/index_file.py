@@ -1,4 +1,4 @@
-"""A part of an index in a file: a read-only map, verified when it is mapped, and block by block when it is read."""
+"""A memory-mapped index part. It is verified when mapped, and each block is verified when read."""
 
 from __future__ import annotations
 
@@ -140,11 +140,11 @@ class IndexFile:
         view = mapped.view()
         footer = decode_footer(view[-FOOTER_SIZE:], len(view))
         if footer is None:
-            raise IndexDamaged(f"{self.path} has no footer that fits")
+            raise IndexDamaged(f"{self.path} has no valid footer")
         tables = view[footer.blocks_size : footer.blocks_size + footer.tables_size]
         footer = footer._replace(field=bytes(tables[footer.tables_size - len(footer.field) :]))
         if crc32c(tables) != footer.table_crc or self._field not in (None, footer.field):
-            raise IndexDamaged(f"{self.path} is damaged, or another field's")
+            raise IndexDamaged(f"{self.path} is damaged or belongs to another field")
         return _Mapped(mapped, view, footer)
 
 

@@ -1,6 +1,6 @@
-"""The part of an index that lies above its last file: a dictionary, until it is written down.
+"""The in-memory index part for offsets after the last index file.
 
-One thread adds; look-ups come from others. Both hold the index's lock (`partition_index`).
+One thread adds entries while others search. Both hold the partition index's lock.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Files that follow each other as one: what it holds, in bounded memory."""
+"""Selects adjacent index files and merges them in bounded memory.
+
+Merging speeds up lookups but costs writes. A run is merged when it is long enough and its largest file holds at most
+half of its bytes, so each byte is rewritten about log2(size) times.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Index files of a partition's folder, looked at without a broker (`flyq log stat`, `flyq log verify`)."""
+"""Inspects secondary index files without a broker (`flyq log stat`, `flyq log verify`)."""
 
 from __future__ import annotations
 

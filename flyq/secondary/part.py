@@ -1,9 +1,8 @@
-"""What a part of an index can be asked, whether it lies in memory or in a file.
+"""The interface of an index part, in memory or in a file.
 
-A part covers the offsets [base, next_offset). It is a superset filter: it names places (offsets at which to read) of
-which every batch that holds the term is one; what is read there has the last word. Parts that were made of records that
-are not in the log any more are told apart by the leader epoch of their last offset: a pair of offset and leader epoch
-names one record for ever, and with it all before it.
+A part covers [base, next_offset). For a term it returns candidate offsets that include every matching batch; reading
+them removes false positives. A part built from records that were later replaced is detected by the leader epoch of its
+last offset: an offset and epoch identify a record and all records before it.
 """
 
 from __future__ import annotations

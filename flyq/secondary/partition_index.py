@@ -1,7 +1,7 @@
-"""The secondary indexes of one partition: built by one thread step by step, asked by others meanwhile.
+"""The secondary indexes of one partition. One thread builds them incrementally while others search.
 
-Invariants: nothing at or above the high watermark is indexed; what is not indexed is known as a gap, and look-ups scan
-it; an index is never the reason why a record is not found (see `piece`). Nothing here is on the way of an append.
+Only offsets below the high watermark are indexed. Lookups scan unindexed ranges, so an index never hides a record (see
+`part`). Indexing is not on the append path.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class PartitionIndex:
             chosen = [known for text, known in self._fields.items() if text in fields]
             for known in chosen:
                 self._unwanted += known.pieces
-                known.drop_all("it is to be built anew, as was asked")
+                known.drop_all("a rebuild was requested")
             self.changes += bool(chosen)
         return len(chosen)
 
@@ -236,7 +236,7 @@ class PartitionIndex:
                     if piece.next_offset <= self.log.log_start_offset:
                         known.drop(piece)
                     else:
-                        known.lost(piece, "its records were replaced")
+                        known.lost(piece, "the indexed records were replaced")
                 _remove(piece)
 
     def _sealed_end(self, offset: int, end: int) -> int | None:
@@ -302,7 +302,7 @@ class PartitionIndex:
             self._write_down(known, part, pace)
         except OSError as error:
             with self._lock:
-                known.lost(part, f"no memory for it, and it could not be written: {error}")
+                known.lost(part, f"the index exceeded its memory limit and could not be written: {error}")
                 self.changes += 1
             raise
 

@@ -1,8 +1,7 @@
-"""Looking records up: by the index where there is one, by reading the log where there is none.
+"""Looks up records using the index, and scans ranges that are not indexed.
 
-The answer is what a full scan up to the high watermark would give: an index only names places, what is read there is
-extracted again and compared as a whole. A look-up is bounded by hits, bytes of the answer, bytes read and time; where
-it stops before the end it says at which offset to go on.
+Each candidate is verified against the record, so the result equals a full scan up to the high watermark. A lookup is
+limited by matches, response size, bytes read and time; if it stops early, it returns the offset to resume from.
 """
 
 from __future__ import annotations

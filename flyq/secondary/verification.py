@@ -1,6 +1,6 @@
-"""Compares a field's index with the log: every value that records hold has to be found where they are.
+"""Verifies that a field's index contains every value in the log.
 
-What an index has beyond that costs reads, and is no fault. A part with a fault is not used any more, and built again.
+Extra entries only cost reads and are not errors. A part with missing entries is discarded and rebuilt.
 """
 
 from __future__ import annotations
@@ -77,5 +77,5 @@ def _check_lot(
         pace(0)
     if lacking:
         first = min(base for _, base in lacking)
-        raise IndexDamaged(f"{len(lacking)} values are not in it that records have, from offset {first} on")
+        raise IndexDamaged(f"{len(lacking)} values are missing from the index, starting at offset {first}")
     return at

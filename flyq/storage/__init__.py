@@ -1,4 +1,4 @@
-"""The log on disk: segments, indexes, recovery, retention, flush (DESIGN 5)."""
+"""On-disk logs: segments, indexes, recovery, retention and flushing."""
 
 from flyq._aliases import forward_released_names
 

@@ -1,10 +1,11 @@
-"""When a log must be flushed, and when its writers must wait (DESIGN 5, S2). Pure: time comes in.
+"""Decides when to flush a log and when appends must wait (S2). No I/O; time is an argument.
 
-- `group`: as soon as anything is unflushed; the flusher gathers what arrives while a flush runs.
+- `group`: as soon as anything is unflushed; appends during a flush share the next one.
 - `interval`: flush.ms after the oldest unflushed append, at flush.messages records, or at half of
-  flush.max.unflushed.bytes, so that writers seldom meet the bound.
-- `os`: never; the kernel writes when it likes, and nobody waits.
-Under `group` and `interval` an append waits while it would take the unflushed bytes beyond flush.max.unflushed.bytes.
+  flush.max.unflushed.bytes, so that appends rarely reach that limit.
+- `os`: never; the kernel decides, and appends do not wait.
+
+With `group` and `interval`, an append waits while it would exceed flush.max.unflushed.bytes.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Group commit: threads that force logs to the disk, so that the event loop never does (S2).
+"""Group commit: threads that fsync logs off the event loop (S2).
 
-While a log's sync runs, everything that is submitted for it waits for the next one, together: many batches share an
-fsync and none waits longer than two. When many logs are dirty at once, the file system is written back in one pass
-first. Each log is still synced, because only the sync of a file reliably reports its write errors. A failed sync is
-never retried (S3): the flusher stops and reports the reason once.
+Requests submitted during a log's fsync share the next one, so none waits for more than two. When many logs are dirty,
+the whole file system is written back first. Each log is still synced, because only that reliably reports its write
+errors. A failed sync is never retried (S3): the flusher stops and reports the error once.
 """
 
 from __future__ import annotations
@@ -170,7 +169,7 @@ class Flusher:
         failure = (
             error
             if isinstance(error, StorageFailed)
-            else StorageFailed(f"a sync under {self._data_dir} failed: {error}; what it was to keep cannot be trusted")
+            else StorageFailed(f"a sync under {self._data_dir} failed: {error}; unflushed data may be lost")
         )
         with self._changed:
             first = self._failure is None

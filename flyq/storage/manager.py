@@ -1,8 +1,7 @@
-"""All logs of a broker: which there are, opening them at start, creating and removing them, closing them in order.
+"""Opens, creates, removes and closes the logs of a broker.
 
-Every method may wait for the disk: call them from worker threads. One at a time changes the set of logs (`_lock`);
-`logs` may be read by anyone. Rules B1 (manifest), B3 (markers) and B4 (clean shutdown) of REPLICATION live in the
-modules beside this one; here is their order.
+Methods may block, so call them from worker threads. `_lock` serializes changes; any thread may read `logs`. This module
+orders the updates to the manifest (B1), markers (B3) and clean-shutdown file (B4) in `datadir`.
 """
 
 from __future__ import annotations
@@ -131,7 +130,7 @@ class LogManager:
 
     def identities(self) -> list[PartitionIdentity]:
         """Whose folders there are, of this cluster; changes nothing. Raises `StorageFailed`."""
-        with self._lock, translated("looking at the data folder", self._data_dir):
+        with self._lock, translated("scanning the data directory", self._data_dir):
             return own_identities(self._fs, self._data_dir, self._cluster_id)
 
     def open_logs(self, wanted: Wanted, threads: int = 4) -> OpenReport:
@@ -256,7 +255,7 @@ class LogManager:
         if self._fs.exists(folder):
             if holds_records(self._fs, folder):
                 moved_to = set_folder_aside(self._fs, self._data_dir, name)
-                self._notes.append(f"{folder} was in the way of a new log and was moved to {moved_to}")
+                self._notes.append(f"{folder} conflicted with a new log and was moved to {moved_to}")
             else:
                 discard_folders(self._fs, self._data_dir, [(name, identity.topic_id)])
         if partition is not None:
@@ -327,7 +326,7 @@ class LogManager:
     def set_aside(self, partition: PartitionId) -> str | None:
         """Take a damaged log out of service: struck from the manifest and moved to `set-aside/`, so that `create` can
         make it anew and a leader can fill it. Returns where it lies now; None when there was no folder."""
-        with self._lock, translated("setting a log aside", self._data_dir):
+        with self._lock, translated("moving a log aside", self._data_dir):
             self._state().manifest.strike([partition])
             folder = self._close(partition)
             moved_to = folder and set_folder_aside(self._fs, self._data_dir, folder.rpartition("/")[2])
@@ -341,7 +340,7 @@ class LogManager:
         lost then), `PartitionOffline` when there is no folder, `StorageFull`, `StorageFailed`."""
         with self._lock:
             if (folder := self._folders.get(partition)) is None:
-                raise PartitionOffline(f"the folder of {topic}-{partition.partition} is gone")
+                raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
             if (log := self._logs.pop(partition, None)) is not None:  # it has opened without complaint
                 self._points.keep(partition, log)
                 log.close(clean=False)
@@ -349,7 +348,7 @@ class LogManager:
         with translated("opening a damaged log", self._data_dir):  # others need not wait for so long
             log = open_whole_part(self._fs, folder, open_log)
         try:
-            with self._lock, translated("taking up a damaged log", self._data_dir):
+            with self._lock, translated("recovering a damaged log", self._data_dir):
                 self._state().life.damaged.discard([partition])
                 self._points.write({**self._sound(), partition: log})
                 self._points.forget(partition)
@@ -436,5 +435,5 @@ class LogManager:
 
     def _state(self) -> _Open:
         if self._open is None:
-            raise PartitionOffline(f"data folder {self._data_dir} is not open")
+            raise PartitionOffline(f"data directory {self._data_dir} is not open")
         return self._open

@@ -92,7 +92,7 @@ def test_after_a_restart(log: Log, clean: bool) -> None:
     assert entries(again) == before
     fill(again, 50, start_time=NOW + 10 * again.log_end_offset)
     check_dense(again)
-    assert entries(again) == [rebuilt(segment, again.config) for segment in again._segments]
+    assert entries(again) == [rebuilt(segment, again.config) for segment in again._segments.all]
 
 
 @pytest.mark.parametrize("cut", [1, 2, 250, 599])

@@ -78,6 +78,6 @@ def test_a_value_that_an_index_lacks_is_a_fault(monkeypatch: pytest.MonkeyPatch)
         try:
             run(seed)
         except AssertionError as error:
-            assert "values are not in it that records have" in str(error)
+            assert "values are missing from the index" in str(error)
             return
     raise AssertionError("no run noticed it")

@@ -1,4 +1,4 @@
-"""What compaction has before it in a log, and what keeps the rest from it: a pure account of the segments (S8)."""
+"""Computes how much of a log can be compacted and why the rest cannot (S8). No I/O."""
 
 from __future__ import annotations
 
@@ -108,22 +108,22 @@ def verdict(found: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
     if not config.compacts:
         return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"
     if found.due:
-        return DUE, "the next round of upkeep begins with it" + (
-            ": tombstones have had their time" if found.tombstones_due and not found.cleanable else ""
+        return DUE, "compaction starts in the next maintenance round" + (
+            ": tombstones have expired" if found.tombstones_due and not found.cleanable else ""
         )
     if found.cleanable:
         return TOO_LITTLE, (
-            f"{found.ratio:.2f} of what may be compacted is dirty, "
-            f"min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
+            f"the dirty ratio is {found.ratio:.2f}; min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
         )
     reasons = [held.reason for held in found.held]
     if ABOVE in reasons:
-        return ABOVE, "what is dirty stands above the high watermark: replicas have to catch up"
+        return ABOVE, "uncompacted records are above the high watermark; waiting for replicas to catch up"
     if YOUNG in reasons:
         return (
             YOUNG,
-            f"what is dirty is too young: some of it may be compacted in {found.free_in_ms / 1000:,.0f} s",
+            "uncompacted records are newer than min.compaction.lag.ms; some become eligible in "
+            f"{found.free_in_ms / 1000:,.0f} s",
         )
     if ACTIVE in reasons:
-        return ACTIVE, "what is dirty is in the active segment, which segment.bytes or segment.ms closes"
-    return CLEAN, "nothing is dirty"
+        return ACTIVE, "uncompacted records are in the active segment, which rolls at segment.bytes or segment.ms"
+    return CLEAN, "nothing to compact"

@@ -1,8 +1,7 @@
-"""One pass of compaction over a log: learn the keys of its dirty part, write its segments anew beside the old (S8).
+"""One compaction pass: map the keys of the dirty section, then write replacement segments (S8).
 
-It runs in a worker, for minutes if need be, and locks nothing: sealed segments below the high watermark never change
-but by a swap, of which there is one at a time. What it wrote is put in place by `Log.swap`, which sees whether the log
-is still the one that was read. Memory: the key map, and one batch.
+It runs in a worker without locks, because sealed segments below the high watermark change only through one swap at a
+time. `Log.swap` installs the result if the sources are unchanged. Memory use is the key map plus one batch.
 """
 
 from __future__ import annotations
@@ -120,7 +119,9 @@ class CompactionPass:
                 newest = _newest(header, batch)
                 if not self._map.has_room(len(newest)):
                     if not len(self._map):
-                        raise ValueError(f"the key map of {self._map.size} bytes does not hold one batch's keys")
+                        raise ValueError(
+                            f"the key map of {self._map.size} bytes is too small for the keys of one batch"
+                        )
                     return
                 self._map.put(newest)
                 self.report.keys = len(self._map)
@@ -182,8 +183,8 @@ class CompactionPass:
         free = self.source.fs.disk_usage(self.source.folder).free
         if free < wanted + self.source.free_bytes:
             raise StorageFull(
-                f"compacting {self.source.folder} needs {wanted} bytes beside {self.source.free_bytes} that are kept "
-                f"free; the disk has {free}"
+                f"compacting {self.source.folder} needs {wanted} bytes plus a reserve of {self.source.free_bytes}; "
+                f"only {free} are free"
             )
 
     def _count(self, sources: Sequence[Segment], thinner: CompactionFilter, fresh: Segment | None) -> None:
@@ -225,10 +226,10 @@ class CompactionPass:
         except FileNotFoundError:
             if segment.retired:
                 raise Abandoned from None
-            raise corrupt(segment, segment.base_offset, "its file is missing") from None
+            raise corrupt(segment, segment.base_offset, "the file is missing") from None
         except OSError as error:
             if error.errno == errno.EIO:
-                raise corrupt(segment, segment.base_offset, f"the disk cannot read it: {error}") from error
+                raise corrupt(segment, segment.base_offset, f"disk read error: {error}") from error
             raise storage_error(error, f"reading {segment.path}") from error
 
 

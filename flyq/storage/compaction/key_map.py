@@ -1,11 +1,10 @@
-"""The newest offset of each key in a stretch of a log, in a bounded piece of memory.
+"""Maps each key in an offset range to its latest offset, in bounded memory.
 
-An open hash table of two flat columns: 12 bytes of digest and a 4-byte relative offset, so a key costs 16 bytes a slot,
-about 21 at the fullest, whatever its length. A dictionary of the same keys takes ten times that.
+An open-addressing hash table with a 12-byte digest and a 4-byte relative offset per slot: about 21 bytes per key at
+maximum load, a tenth of a dict.
 
-A key of up to 11 bytes stands for itself. Of a longer one a salted 96-bit digest is kept: two keys that fell together
-would cost a record, and 10 million keys meet with a chance below 1e-15 in a pass; the salt, new for each pass, keeps
-anybody from choosing keys that do.
+Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
+10 million keys its probability is below 1e-15 per pass. A new salt per pass prevents chosen collisions.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ class KeyMap:
                     slot = 0
             if not offsets[slot]:
                 if self._used >= self.capacity:
-                    raise ValueError(f"the map is full: it has {self._used} keys")
+                    raise ValueError(f"the key map is full ({self._used} keys)")
                 self._used += 1
                 digests[slot * DIGEST : slot * DIGEST + DIGEST] = digest
             offsets[slot] = offset - base

@@ -1,12 +1,10 @@
-"""Which records stay, and in which batches: compaction of a run of batches, without I/O (S8).
+"""Decides which records and batches below the offset `below` survive compaction (S8). No I/O.
 
-- a record goes when its key has a newer one, or when it is a tombstone whose time is over
-- a batch that keeps some keeps its offsets, leader epoch and producer's fields; one that keeps none becomes a hole, and
-  neighbouring holes of one leader epoch become one, so batches cover the log densely for ever
-- the last batches of a producer that is remembered stay as batches, if empty ones (P2)
-- records without a key, and batches that cannot be decoded, stay as they are
-
-What stands at or behind `below` is not looked at.
+- A record is removed if its key has a newer record, or if it is an expired tombstone.
+- A batch keeps its offsets, leader epoch and producer fields. An emptied batch becomes a hole, and adjacent holes of
+  one epoch are merged, so batches always cover every offset.
+- The last batches of a known producer are kept even when empty (P2).
+- Records without a key and batches that cannot be decoded are unchanged.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""When a log is compacted, how far, and which segments become one: pure choices (S8).
+"""Decides when and how far to compact a log, and which segments to merge (S8). No I/O.
 
-A log has a clean part, below `compacted_to`, in which each key stands once, and a dirty part behind it. A pass learns
-the keys of the dirty part and rewrites both. A tombstone's time begins when a pass has removed what it deletes: readers
-that were on their way then have `delete.retention.ms` to meet it. When which part was cleaned first is kept as marks.
+Keys are unique in the clean section, below `compacted_to`. A pass maps the keys of the dirty section and rewrites both.
+A tombstone expires `delete.retention.ms` after a pass removed the records it deletes, so that consumers that read them
+have time to reach it. Marks record when each range was first cleaned.
 """
 
 from __future__ import annotations
@@ -23,9 +23,14 @@ MAX_MARKS = 32
 
 
 class CompactionView(NamedTuple):
-    """What a choice is made of. `segments` are the oldest that may be compacted, in order; `dirty_since_ms` is the
-    timestamp of the first record that no pass has seen (-1 = there is none, or it is not known); `tombstones_due`:
-    some have been kept for long enough."""
+    """The compactable section of a log.
+
+    Attributes:
+        segments: The segments that may be compacted, oldest first.
+        compacted_to: The first offset that has not been compacted.
+        dirty_since_ms: The timestamp of the first uncompacted record, or -1 if there is none or it is unknown.
+        tombstones_due: Whether any tombstones have expired.
+    """
 
     segments: tuple[SegmentInfo, ...]
     compacted_to: int
@@ -34,20 +39,29 @@ class CompactionView(NamedTuple):
 
     @property
     def dirty_bytes(self) -> int:
-        """Bytes of the segments with something that no pass has seen."""
+        """The total size of the segments that contain uncompacted records."""
         return sum(segment.size for segment in self.segments if segment.next_offset > self.compacted_to)
 
     @property
     def dirty_ratio(self) -> float:
-        """Their part of all."""
+        """`dirty_bytes` as a fraction of the size of all `segments`."""
         return self.dirty_bytes / (sum(segment.size for segment in self.segments) or 1)
 
 
 class CompactionStrategy(Protocol):
-    """A choice without I/O and clock; plug-ins register it under the entry point group `flyq.compaction`."""
+    """Decides when to compact. Register it in the `flyq.compaction` entry point group."""
 
     def choose(self, view: CompactionView, config: TopicConfig, now_ms: int) -> int:
-        """How many of the oldest `view.segments` to compact now, 0 = none."""
+        """Select segments without doing I/O or reading a clock.
+
+        Args:
+            view: The compactable section of the log.
+            config: The topic's configuration.
+            now_ms: The current time in milliseconds since the Unix epoch.
+
+        Returns:
+            How many of the oldest `view.segments` to compact now; 0 for none.
+        """
         ...
 
 

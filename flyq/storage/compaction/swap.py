@@ -1,8 +1,7 @@
-"""A compacted segment takes the place of those it was made from; a crash at any moment leaves the old or the new, whole
-(S8).
+"""Atomically replaces segments with their compacted version (S8).
 
-The new files lie beside the old ones under `.swap` names, on the disk, before the log's state names the swap as
-pending; from then on it is only finished, by who began it or by the next start. Everything here may be repeated.
+The new files are durable under `.swap` names before the log state records the swap as pending. From then on it is
+always completed, by recovery if necessary. Every step is idempotent.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Writes a compacted segment under its `.swap` names, with its index.
+"""Writes a compacted segment and its index under `.swap` names.
 
-As long as all batches are those of the one segment that it is made of, nothing is written: a segment of which nothing
-goes stays as it is.
+Writing starts only when the output differs from the source, so an unchanged segment is not rewritten.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ class SwapWriter:
         while at < size:
             piece = source.file().pread(min(_PIECE, size - at), at)
             if not piece:
-                raise FileNotFoundError(2, "the segment has become shorter", source.path)
+                raise FileNotFoundError(2, "the segment was truncated during compaction", source.path)
             self._put(piece)
             at += len(piece)
 

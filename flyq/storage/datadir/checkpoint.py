@@ -1,7 +1,7 @@
-"""The broker's checkpoint: recovery point and high watermark of every log, in one file.
+"""The broker's checkpoint file: the recovery point and high watermark of every log, open or not.
 
-It only saves work at the next start. A log keeps its own state too, so a missing, damaged or old checkpoint means a
-longer scan, never a refusal; a point of another generation (the log was truncated since) is not used by the log.
+Each log also stores its own state, so a missing, damaged or stale checkpoint only lengthens recovery. A log ignores a
+recovery point from another generation, that is, from before a truncation.
 """
 
 from __future__ import annotations
@@ -50,7 +50,9 @@ def read_checkpoint(fs: FileSystem, data_dir: str) -> Checkpoint:
     points: dict[PartitionId, RecoveryPoint] = {}
     for entry in content if isinstance(content, list) else [None]:
         if not isinstance(entry, list) or len(entry) != _FIELDS or any(type(x) is not int or x < 0 for x in entry):
-            return Checkpoint({}, f"{path} does not hold recovery points; logs are recovered from their own state")
+            return Checkpoint(
+                {}, f"{path} does not contain valid recovery points; logs are recovered from their own state"
+            )
         points[PartitionId(entry[0], entry[1])] = RecoveryPoint(*entry[2:])
     return Checkpoint(points)
 

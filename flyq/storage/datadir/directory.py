@@ -1,6 +1,6 @@
-"""The data folder itself: lock, `flyq.meta`, and what lies in it.
+"""Locks and opens the data directory and its `flyq.meta` file.
 
-The layout is described in docs/reference/file-formats.md. Unknown entries are left alone.
+See docs/reference/file-formats.md for the layout. Unknown entries are ignored.
 """
 
 from __future__ import annotations
@@ -46,19 +46,19 @@ def read_folder_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
     except FileNotFoundError:
         return None
     except CorruptState as error:
-        raise CorruptState(f"{error.message}; restore {path} from a backup of this folder") from None
+        raise CorruptState(f"{error.message}; restore {path} from a backup of this directory") from None
     except OSError as error:
         raise StorageFailed(f"{path} cannot be read: {error}; check the disk") from error
     version = content.get("format_version") if isinstance(content, dict) else None
     if isinstance(version, int) and version > FORMAT_VERSION:
         raise CorruptState(
-            f"{data_dir} has data format {version}, written by a newer FlyQ; this one knows formats up to "
-            f"{FORMAT_VERSION}: start the newer version, or this one with another folder"
+            f"{data_dir} has data format {version}, written by a newer FlyQ; this version supports formats up to "
+            f"{FORMAT_VERSION}: run the newer version or use another directory"
         )
     try:
         return msgspec.convert(content, DirectoryMeta)
     except msgspec.ValidationError as error:
-        raise CorruptState(f"{path} does not fit: {error}; restore it from a backup of this folder") from None
+        raise CorruptState(f"{path} is invalid: {error}; restore it from a backup of this directory") from None
 
 
 def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> bool:
@@ -69,14 +69,14 @@ def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id:
         for name in partition_folders(fs, data_dir):
             if fs.exists(f"{data_dir}/{name}/{PARTITION_META}"):
                 raise CorruptState(
-                    f"{data_dir} holds partitions ({name}) but no {FOLDER_META}: restore that file from a backup, "
+                    f"{data_dir} contains partitions ({name}) but no {FOLDER_META}: restore that file from a backup, "
                     "or keep this directory and start with another one"
                 )
         return False
     if meta.cluster_id != cluster_id or meta.broker_id != broker_id:
         raise ForeignFolder(
             f"{data_dir} belongs to broker {meta.broker_id} of cluster {meta.cluster_id}; this is broker {broker_id} "
-            f"of cluster {cluster_id}: start it with its own folder"
+            f"of cluster {cluster_id}: start it with its own data directory"
         )
     return True
 
@@ -90,7 +90,7 @@ def write_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id:
 def lock_data_folder(fs: FileSystem, data_dir: str) -> DirectoryLock:
     """Create it if need be and lock it. Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`,
     `StorageFailed`."""
-    with translated(f"opening data folder {data_dir}", data_dir):
+    with translated(f"opening data directory {data_dir}", data_dir):
         fs.make_dirs(data_dir)
         return fs.lock_folder(data_dir)
 
@@ -103,7 +103,8 @@ def translated(what: str, data_dir: str) -> Iterator[None]:
     except OSError as error:
         if error.errno in _NOT_WRITABLE:
             raise ReadOnlyFolder(
-                f"{data_dir} cannot be written ({error.strerror}): mount it writable or give this user the right"
+                f"{data_dir} cannot be written ({error.strerror}): mount it read-write or grant this user write "
+                "permission"
             ) from error
         if is_full(error):
             raise StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}") from error

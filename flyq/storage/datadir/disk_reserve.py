@@ -1,7 +1,7 @@
-"""Room on a full disk for what gives room back (S7): metadata commands, retention, deletion, the next start.
+"""Reserves disk space for metadata commands, retention, deletion and restart (S7).
 
-A ballast file holds some of the disk. When the disk is full, appends stop for good measure (L2) and the ballast is
-given free for the commands that need a few KiB; once there is space again the ballast is made anew, then appends go on.
+When the disk fills, appends stop (L2) and a ballast file is deleted so that these operations can run. Once space is
+available, the ballast is recreated and appends resume.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class DiskReserve:
     def message(self) -> str:
         """For those whose append is refused."""
         return (
-            f"the disk of {self._data_dir} is full: nothing is written until there is space again; delete topics or "
+            f"the disk of {self._data_dir} is full: writes are rejected until space is available; delete topics or "
             "records, lower retention, or free space"
         )
 
@@ -58,7 +58,9 @@ class DiskReserve:
     def _set_full(self, full: bool) -> None:
         if full is not self.full:
             self.full = full
-            _log.warning("the disk of %s %s", self._data_dir, "is full: appends wait" if full else "has space again")
+            _log.warning(
+                "the disk of %s %s", self._data_dir, "is full: appends are paused" if full else "has free space again"
+            )
 
     def make_room(self) -> bool:
         """Give the ballast free, because something that frees space has none; False if there was none."""
@@ -68,7 +70,9 @@ class DiskReserve:
                 return False
             self._fs.unlink(self._path)
             _log.warning(
-                "the disk of %s is full: %s is given free for metadata and deletion", self._data_dir, self._path
+                "the disk of %s is full: released the reserve file %s for metadata writes and deletions",
+                self._data_dir,
+                self._path,
             )
             return True
 
@@ -84,6 +88,6 @@ class DiskReserve:
             self._fs.reserve(self._path, size)
         except OSError as error:
             self._fs.unlink(self._path)
-            _log.warning("the ballast of %d bytes could not be made: %s", size, error)
+            _log.warning("could not create the disk reserve of %d bytes: %s", size, error)
             return False
         return True

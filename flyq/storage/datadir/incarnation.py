@@ -1,10 +1,8 @@
-"""One life of a broker, from start to stop: incarnation, clean shutdown, and what the last life may have lost (B1,
-B3, B4).
+"""Tracks broker incarnations, clean shutdowns and possible data loss (B1, B3, B4).
 
-`incarnation` holds the number and boot identity of the current life; `clean-shutdown` holds them again when that life
-ended in order. The order at start makes a second crash at any point at least as careful as the first: lossy set
-durable, then the new incarnation, which the clean file no longer fits. That goes last: a start that finds no room, and
-is made again, must still see that the stop was clean.
+`incarnation` holds the current number and boot id; `clean-shutdown` repeats them after a clean shutdown. To be safe
+against a second crash, startup persists the lossy set first, then the new incarnation, which invalidates
+`clean-shutdown`. That file is removed last, so a start retried after a full disk still sees the clean shutdown.
 """
 
 from __future__ import annotations
@@ -122,5 +120,5 @@ class BrokerLife:
         except FileNotFoundError:
             return Incarnation()
         except (CorruptState, msgspec.ValidationError):
-            self.notes.append(f"{path} is damaged and not used: the last stop counts as a crash of the machine")
+            self.notes.append(f"{path} is damaged and was ignored: the last shutdown is treated as a machine crash")
             return Incarnation()

@@ -1,4 +1,4 @@
-"""What lies in the data folder: partition folders by their identity; what cannot be this cluster's is set aside."""
+"""Identifies the partition directories on disk and sets aside those that do not belong to this cluster."""
 
 from __future__ import annotations
 
@@ -67,7 +67,9 @@ def _checked(identity: PartitionIdentity, name: str, cluster_id: str) -> Partiti
     if identity.cluster_id != cluster_id:
         raise ForeignFolder(f"{name} belongs to cluster {identity.cluster_id}, not to {cluster_id}")
     if name not in (identity.folder_name, qualified_name(identity)):
-        raise ForeignFolder(f"{name} says that it is {identity.folder_name}: somebody copied or renamed it")
+        raise ForeignFolder(
+            f"{name} contains the partition.meta of {identity.folder_name}: the directory was copied or renamed"
+        )
     return identity
 
 
@@ -87,5 +89,5 @@ def open_manifest(
     manifest = Manifest.create(fs, data_dir, {i.partition_id: i.topic for i in found})
     fs.unlink(request)
     fs.sync_dir(data_dir)
-    note(f"the manifest was rebuilt from {len(found)} partition folders because {request} was there")
+    note(f"the manifest was rebuilt from {len(found)} partition directories, as requested by {request}")
     return manifest

@@ -1,6 +1,8 @@
-"""Which partitions this broker owns (B1): entered after the folder is durable and before its first append, struck
-before the folder is removed. So an entry without its folder is damage and can be told, instead of an empty log taking
-its place."""
+"""The list of partitions that this broker stores (B1).
+
+An entry is added after its directory is durable and before the first append, and removed before the directory is. A
+missing directory is therefore reported as damage instead of being replaced with an empty log.
+"""
 
 from __future__ import annotations
 
@@ -63,8 +65,8 @@ class Manifest:
         """Before a log is created. Raises `PartitionOffline` when there is one."""
         if identity.partition_id in self._owned:
             raise PartitionOffline(
-                f"partition {identity.topic_partition} was created here before; its log is open, damaged or missing, "
-                "and is not replaced by an empty one"
+                f"partition {identity.topic_partition} already exists on this broker; its log is open, damaged or "
+                "missing, and will not be replaced with an empty one"
             )
 
     def enter(self, partitions: Mapping[PartitionId, str]) -> None:
@@ -84,8 +86,10 @@ class Manifest:
 
 
 _ADVICE = (
-    "restore it from a backup. Without one: create the empty file {data_dir}/" + REBUILD_FILE + " and start again; the "
-    "manifest is then made from the folders that are there, and a partition whose folder is gone will not be noticed"
+    "restore it from a backup. Without one: create the empty file {data_dir}/"
+    + REBUILD_FILE
+    + " and restart; the manifest is then rebuilt from the existing directories, and missing partitions will not be"
+    " detected"
 )
 
 
@@ -93,7 +97,7 @@ def _parse(content: Any, path: str) -> dict[PartitionId, str]:
     try:
         owned = {PartitionId(topic_id, number): topic for topic, topic_id, number in content}
     except (TypeError, ValueError):
-        raise CorruptState(f"{path} does not hold a list of partitions") from None
+        raise CorruptState(f"{path} does not contain a valid partition list") from None
     if any(type(t) is not str or type(p.topic_id) is not int or type(p.partition) is not int for p, t in owned.items()):
-        raise CorruptState(f"{path} does not hold a list of partitions")
+        raise CorruptState(f"{path} does not contain a valid partition list")
     return owned

@@ -1,5 +1,7 @@
-"""Durable sets of partitions: `unflushed` (may hold appends that no flush has covered) and `lossy` (may have lost
-something that was counted), REPLICATION B3; `damaged` (a read met damage, S5)."""
+"""Durable sets of partitions.
+
+`unflushed` may have unflushed appends, `lossy` may have lost acknowledged data (B3), and `damaged` failed a read (S5).
+"""
 
 from __future__ import annotations
 
@@ -61,7 +63,7 @@ def _parse(content: Any, path: str) -> frozenset[PartitionId]:
     try:
         found = frozenset(PartitionId(topic_id, number) for topic_id, number in content)
     except (TypeError, ValueError):
-        raise CorruptState(f"{path} does not hold partitions") from None
+        raise CorruptState(f"{path} does not contain a valid partition list") from None
     if any(type(number) is not int for partition in found for number in partition):
-        raise CorruptState(f"{path} does not hold partitions")
+        raise CorruptState(f"{path} does not contain a valid partition list")
     return found

@@ -1,4 +1,4 @@
-"""What a broker wants to open, and what it found."""
+"""The input and result of opening a broker's logs."""
 
 from __future__ import annotations
 

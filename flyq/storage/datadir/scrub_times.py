@@ -1,7 +1,6 @@
-"""When each sealed segment of a broker was last verified (S5), and which ones are due: the choice of a scrub.
+"""Records when each sealed segment was last verified, and selects those due for a scrub (S5).
 
-The times lie in one small file, so that a restart goes on where the last life was. It only saves work: a segment that
-is not in it counts from when its log file was last written.
+The times are saved so that scrubbing resumes after a restart. Unlisted segments use their file's modification time.
 """
 
 from __future__ import annotations
@@ -52,6 +51,6 @@ def read_scrub_times(fs: FileSystem, data_dir: str) -> dict[SealedSegment, int]:
     times: dict[SealedSegment, int] = {}
     for entry in content if isinstance(content, list) else [None]:
         if not isinstance(entry, list) or len(entry) != _FIELDS or any(type(x) is not int or x < 0 for x in entry):
-            raise CorruptState(f"{path} does not hold times of segments")
+            raise CorruptState(f"{path} does not contain valid scrub times")
         times[SealedSegment(PartitionId(entry[0], entry[1]), entry[2])] = entry[3]
     return times

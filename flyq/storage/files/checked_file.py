@@ -1,6 +1,6 @@
-"""Small durable files: a 16-byte head (kind, version, length, CRC-32C of the content), then one CBOR item.
+"""Small checksummed files: a 16-byte header (kind, version, length, CRC-32C of the content) and one CBOR item.
 
-They are written with `write_durably`, so a crash leaves the old or the new one whole; a wrong checksum is damage.
+They are replaced atomically with `write_durably`, so a checksum mismatch means corruption, not a crash.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ def encode_checked(kind: bytes, content: Any) -> bytes:
 def decode_checked(data: bytes, kind: bytes, path: str) -> Any:
     """The content. Raises `CorruptState` naming the file."""
     if len(data) < _HEAD.size:
-        raise CorruptState(f"{path} is too short to be whole ({len(data)} bytes)")
+        raise CorruptState(f"{path} is too short ({len(data)} bytes)")
     found, version, length, crc = _HEAD.unpack_from(data)
     body = data[_HEAD.size :]
     if found != kind or length != len(body) or crc32c(body) != crc:
         raise CorruptState(f"{path} is damaged: its checksum, kind or length is wrong")
     if version != VERSION:
         raise CorruptState(
-            f"{path} has format {version}, this FlyQ reads {VERSION}: another version wrote it, or it is damaged"
+            f"{path} has format {version}, expected {VERSION}: it is damaged or was written by another version"
         )
     try:
         return decode(body)

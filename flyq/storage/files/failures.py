@@ -1,4 +1,4 @@
-"""What the system's errors mean for a log (S3)."""
+"""Translates operating system errors into storage errors (S3)."""
 
 from __future__ import annotations
 

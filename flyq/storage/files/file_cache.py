@@ -1,7 +1,7 @@
-"""One LRU of open files and maps over all logs of a broker: file descriptors stay bounded with 1,000 partitions.
+"""A broker-wide LRU cache of open files and memory maps that bounds file descriptor use.
 
-An entry that falls out is only dropped: whoever still reads it holds the last reference, which closes it. Keys are
-tokens that are never reused, so a file deleted and made again under the same name is another entry.
+Eviction only drops a reference; the file closes when its last reader finishes. Keys are never reused, so a file
+recreated under the same name is a different entry.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whose folder is this? `partition.meta` says it; a folder that cannot be identified is never adopted (DESIGN 5)."""
+"""`partition.meta` identifies a partition directory. A directory that cannot be identified is never used."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def check_identity(fs: FileSystem, folder: str, wanted: PartitionIdentity) -> No
     if found != wanted:
         raise ForeignFolder(
             f"{folder} belongs to cluster {found.cluster_id}, topic {found.topic} (id {found.topic_id}), partition "
-            f"{found.partition}; wanted is cluster {wanted.cluster_id}, topic {wanted.topic} (id {wanted.topic_id}), "
+            f"{found.partition}; expected cluster {wanted.cluster_id}, topic {wanted.topic} (id {wanted.topic_id}), "
             f"partition {wanted.partition}",
             {"folder": folder},
         )

@@ -1,4 +1,4 @@
-"""Plain values that go in and out of a log."""
+"""Argument and result types of log operations."""
 
 from __future__ import annotations
 
@@ -65,8 +65,15 @@ class RecoveryReport(msgspec.Struct):
 
 
 class SegmentInfo(NamedTuple):
-    """A segment from outside: offsets [base_offset, next_offset), bytes of its log file, largest timestamp in ms
-    (-1 = no records), capped at the broker time of the last append. Only sealed segments may be deleted."""
+    """A summary of a segment.
+
+    Attributes:
+        base_offset: The first offset.
+        next_offset: The offset after the last one.
+        size: The size of the log file in bytes.
+        max_timestamp: The largest timestamp (ms), capped at the broker time of the last append; -1 if empty.
+        sealed: False for the active segment, which cannot be deleted.
+    """
 
     base_offset: int
     next_offset: int

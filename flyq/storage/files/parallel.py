@@ -1,4 +1,4 @@
-"""Many small waits for the disk, a few at a time."""
+"""Runs blocking disk operations on a bounded number of threads."""
 
 from __future__ import annotations
 

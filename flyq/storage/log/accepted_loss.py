@@ -1,9 +1,8 @@
-"""Opening what is whole of a damaged log, up to the first damage, once an operator has accepted the loss (M5).
+"""Opens a damaged log up to its first corrupt batch, after an operator has accepted the data loss (M5).
 
-A log is refused for damage below its recovery point, and opened with a torn tail behind it. So the segment with the
-damage becomes the last one, and the recovery point falls to where it begins: then the usual way of opening cuts at the
-damage. A crash at any moment leaves a log that is still refused, or one that opens. Where nothing is left in front of
-the damage, the log begins behind it.
+The damaged segment becomes the last one and the recovery point is lowered to its start, so normal recovery truncates
+the damage as a torn tail. After a crash the log either opens or is still rejected. If nothing precedes the damage, the
+log starts after it.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ def _read_all(log: Log) -> None:
     try:
         while offset < log.log_end_offset:
             found = log.read(offset, MIB, log.log_end_offset)
-            assert found is not None, "a log gives something below its end"
+            assert found is not None, "a read below the log end offset must return data"
             offset = found.next_offset
     except CorruptLog as damage:
         log.close(clean=False)

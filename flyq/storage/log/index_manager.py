@@ -22,7 +22,7 @@ from flyq.storage.segment.segment import (
 )
 from flyq.storage.segment.verification import index_fault
 
-_ASKED = "it is to be built anew, as was asked"
+_ASKED = "a rebuild was requested"
 
 
 class IndexManager:
@@ -75,9 +75,9 @@ class IndexManager:
         if segment.sealed and (asked := self._to_rebuild.get(segment.base_offset)):
             return asked
         if segment.index.tag != self.choice[0]:
-            return f"it was built by {segment.index.tag}, not by {self.choice[0]}"
+            return f"built with {segment.index.tag}, but the topic uses {self.choice[0]}"
         if segment.sealed and not isinstance(segment.index, SealedIndex):
-            return "its files could not be written; it is in memory"
+            return "the index files could not be written; the index is in memory only"
         return ""
 
     def index_state(self) -> IndexState:

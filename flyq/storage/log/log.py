@@ -165,7 +165,7 @@ class Log:
         """Make the folder and an empty log at offset 0; both are durable, or there is no folder. Raises
         `ForeignFolder` when there is one, `StorageFull`, `StorageFailed`."""
         if fs.exists(folder):
-            raise ForeignFolder(f"{folder} exists already; it is not touched", {"folder": folder})
+            raise ForeignFolder(f"{folder} already exists and was left unchanged", {"folder": folder})
         draft = folder + NEW_SUFFIX
         try:
             fs.remove_tree(draft)
@@ -283,7 +283,7 @@ class Log:
     @high_watermark.setter
     def high_watermark(self, value: int) -> None:
         if value > self._range.end:
-            raise OffsetOutOfRange(f"a high watermark of {value} is beyond the log's end {self._range.end}")
+            raise OffsetOutOfRange(f"high watermark {value} exceeds the log end offset {self._range.end}")
         if value > self._high_watermark:
             self._high_watermark = value
             self._high_watermark_epoch = max(self.leader_epochs.latest, 0)
@@ -292,7 +292,7 @@ class Log:
         """Raise it to `value`, which the leader epoch `learned_in` told (F5), though no record of it be here. A lower
         value does nothing; one beyond the end is refused (I7)."""
         if value > self._range.end:
-            raise OffsetOutOfRange(f"a high watermark of {value} is beyond the log's end {self._range.end}")
+            raise OffsetOutOfRange(f"high watermark {value} exceeds the log end offset {self._range.end}")
         if value > self._high_watermark:
             self._high_watermark = value
             self._high_watermark_epoch = learned_in
@@ -455,7 +455,7 @@ class Log:
                 self._segments.active.last_used = now_ms
                 self._segments.active.open_for_append()
             except OSError as error:
-                self._status.fail(error, "starting a segment")
+                self._status.fail(error, "rolling a segment")
 
     def roll(self) -> None:
         """Worker: seal the active segment and start a new one, unless it is empty. Raises as `prepare_append`."""
@@ -466,7 +466,7 @@ class Log:
                 if self._segments.active.size:
                     self._roll()
             except OSError as error:
-                self._status.fail(error, "starting a segment")
+                self._status.fail(error, "rolling a segment")
 
     def _roll(self) -> None:
         """Each step is durable before the next; a crash between any two leaves what recovery handles: data without
@@ -481,7 +481,7 @@ class Log:
         try:
             self._fs.sync_dir(self.folder)
         except OSError as error:
-            self._status.fail(error, "starting a segment", fatal=True)
+            self._status.fail(error, "rolling a segment", fatal=True)
         self._flushed = max(self._flushed, self._range.end)
         old.sealed_with(index)
         self._segments.replace((*self._segments.all, new))
@@ -527,7 +527,7 @@ class Log:
             try:
                 self.leader_epochs.forget_beyond(self._range.end)
             except OSError as error:
-                self._status.fail(error, "forgetting unused leader epochs")
+                self._status.fail(error, "removing unused leader epochs")
 
     def append(
         self,
@@ -555,7 +555,9 @@ class Log:
         base = offset = self._range.end
         for _, header in batches:
             if header.base_offset != offset or header.last_offset_delta < 0:
-                raise InvalidBatch(f"a batch of offset {header.base_offset} cannot stand at the log's end {offset}")
+                raise InvalidBatch(
+                    f"batch base offset {header.base_offset} does not continue the log at end offset {offset}"
+                )
             if header.leader_epoch != self.leader_epochs.epoch_at(offset) or header.leader_epoch < 0:
                 self._refuse_epoch(header.leader_epoch)
             offset = header.next_offset
@@ -586,7 +588,7 @@ class Log:
         try:
             position = active.write(data)
         except ShortWrite as error:
-            raise StorageFull(f"appending to {self.identity.topic_partition}: {error}; free space") from error
+            raise StorageFull(f"appending to {self.identity.topic_partition}: {error}; free some disk space") from error
         except OSError as error:
             self._status.fail(error, "appending")
         if not active.since_ms:
@@ -617,8 +619,10 @@ class Log:
     def _refuse_epoch(self, epoch: int) -> None:
         latest = self.leader_epochs.latest
         if 0 <= epoch < latest:
-            raise FencedLeaderEpoch(f"an append of leader epoch {epoch} comes after {latest}", {"epoch": latest})
-        raise NotReady(f"leader epoch {epoch} was not begun on {self.identity.topic_partition}")
+            raise FencedLeaderEpoch(
+                f"cannot append in leader epoch {epoch}: the log is already at epoch {latest}", {"epoch": latest}
+            )
+        raise NotReady(f"leader epoch {epoch} has not started on {self.identity.topic_partition}")
 
     def sync(self) -> int:
         """Worker: force to the disk what was appended before the call; returns the end offset that is durable now.
@@ -654,11 +658,27 @@ class Log:
                 continue
             except OSError as error:
                 self._status.read_failed(error)
-        raise CorruptLog(f"{self.folder} changes too often to be read at offset {offset}", {"offset": offset})
+        raise CorruptLog(
+            f"cannot read {self.folder} at offset {offset}: its segments were replaced repeatedly", {"offset": offset}
+        )
 
     def stream_from_offset(self, offset: int, up_to: int | None = None, chunk_bytes: int = MIB) -> Iterator[memoryview]:
-        """Worker, offline: pieces of whole batches of about `chunk_bytes` from `offset` to `up_to` (default: the
-        end as it is now). Raises as `read`."""
+        """Read an offset range in chunks. Blocks on disk I/O.
+
+        Args:
+            offset: Reading starts at the batch that contains this offset.
+            up_to: The exclusive end offset. Defaults to the current log end offset.
+            chunk_bytes: The approximate size of each chunk.
+
+        Returns:
+            An iterator over chunks of complete, verified batches.
+
+        Raises:
+            OffsetOutOfRange: `offset` is below the log start offset.
+            CorruptLog: A batch is damaged.
+            LogClosed: The log is closed.
+            StorageFailed: An I/O error occurred.
+        """
         end = self._range.end if up_to is None else min(up_to, self._range.end)
         while offset < end:
             result = self.read(offset, chunk_bytes, end)
@@ -693,7 +713,7 @@ class Log:
             if isinstance(error, Damage):
                 raise corrupt(segment, error.offset, str(error)) from None
             if isinstance(error, FileNotFoundError):
-                raise corrupt(segment, base_offset, "its file is missing") from None
+                raise corrupt(segment, base_offset, "the file is missing") from None
             self._status.read_failed(error)
         return True
 
@@ -713,14 +733,14 @@ class Log:
             if offset >= self._range.end:
                 return
             if offset < self._range.start:
-                raise OffsetOutOfRange(f"cannot truncate to {offset}, the log starts at {self._range.start}")
+                raise OffsetOutOfRange(f"cannot truncate to {offset}: the log start offset is {self._range.start}")
             index = max(i for i, segment in enumerate(self._segments.all) if segment.base_offset <= offset)
             kept, dropped = self._segments.all[:index], self._segments.all[index:]
             try:
                 fresh = self._shortened(dropped[0], offset)
                 if fresh.next_offset < self._high_watermark and not below_high_watermark:
                     raise OffsetOutOfRange(
-                        f"cutting at {fresh.next_offset} is below the high watermark {self._high_watermark} (I8)"
+                        f"truncation to {fresh.next_offset} is below the high watermark {self._high_watermark} (I8)"
                     )
                 now_ms = self._now_ms()
                 producers = restore(self._fs, self.folder, (*kept, dropped[0]), fresh.next_offset, now_ms, [])
@@ -789,7 +809,7 @@ class Log:
         tombstone horizon is taken over; `producers` the leader's `producer_rows(offset)`. Raises `StorageFull` (nothing
         has changed), `StorageFailed`; `ValueError` for rows that cannot be."""
         if offset < 0:
-            raise OffsetOutOfRange(f"a log cannot start at {offset}")
+            raise OffsetOutOfRange(f"invalid log start offset {offset}")
         with self._lock:
             self._status.check_usable()
             state = msgspec.structs.replace(
@@ -872,7 +892,7 @@ class Log:
         with self._lock:
             self._status.check_usable()
             if offset > self._range.end:
-                raise OffsetOutOfRange(f"the log ends at {self._range.end}, it cannot start at {offset}")
+                raise OffsetOutOfRange(f"log start offset {offset} would exceed the log end offset {self._range.end}")
             if offset <= self._range.start:
                 return
             if offset > self._flushed:
@@ -882,7 +902,7 @@ class Log:
             try:
                 self._raise_start(offset, learned_in)
             except OSError as error:
-                self._status.fail(error, "moving the log's start")
+                self._status.fail(error, "advancing the log start offset")
 
     def _raise_start(self, offset: int, learned_in: int) -> None:
         epoch = self.leader_epochs.epoch_at(offset - 1)
@@ -1002,7 +1022,7 @@ class Log:
         segments, state, config = self._segments.all, self._state, self.config
         found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
-            raise Abandoned(f"{len(found)} segments may be compacted, not {count}")
+            raise Abandoned(f"only {len(found)} of the {count} selected segments can be compacted")
         return CompactionPass(
             PassSource(
                 self._fs,
@@ -1126,7 +1146,7 @@ class Log:
             try:
                 self._save(msgspec.structs.replace(self._present_state(), compacted_to=done.below, marks=marks))
             except OSError as error:
-                self._status.fail(error, "writing what was compacted")
+                self._status.fail(error, "saving the compaction progress")
 
     # -- Indexes --------------------------------------------------------------------------------------------------
 

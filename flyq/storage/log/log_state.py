@@ -1,7 +1,7 @@
-"""What a log must know of itself before it looks at its segments, in one small durable file per folder.
+"""The `log.state` file, which recovery reads before the segments.
 
-It is written when a segment is rolled, the log's start moves, the log is truncated or reset, and by `checkpoint`.
-A truncation or reset is first written here as `pending` and then done: opening the log finishes what a crash left.
+It is written on roll, truncation, reset, checkpoint and when the log start offset moves. A truncation or reset is first
+recorded as `pending`, so that recovery can complete it after a crash.
 """
 
 from __future__ import annotations
@@ -70,9 +70,9 @@ def read_state(fs: FileSystem, folder: str) -> LogState:
     try:
         state = msgspec.convert(content, LogState)
     except msgspec.ValidationError as error:
-        raise CorruptState(f"{path} does not fit: {error}") from None
+        raise CorruptState(f"{path} is invalid: {error}") from None
     if state.pending not in (NOTHING, TRUNCATE, RESET, SWAP):
-        raise CorruptState(f"{path} names the unknown step {state.pending!r}")
+        raise CorruptState(f"{path} contains the unknown pending operation {state.pending!r}")
     return state
 
 

@@ -122,7 +122,7 @@ class LogReader:
                 return ReadResult(b"", offset, offset)
             position, expected = position + found.start, following
             if position + found.need > segment.size:
-                raise Damage(position, expected, f"the batch needs {found.need} bytes, the file ends before")
+                raise Damage(position, expected, f"the file ends inside a batch of {found.need} bytes")
             need = max(found.need, max_bytes)
 
     def _segment_of(self, offset: int) -> Segment:
@@ -143,7 +143,8 @@ class LogReader:
 
     def out_of_range(self, offset: int) -> NoReturn:
         raise OffsetOutOfRange(
-            f"{self._status.topic_partition} has the offsets {self._range.start} to {self._range.end}, not {offset}",
+            f"offset {offset} is out of range for {self._status.topic_partition} (log start offset "
+            f"{self._range.start}, log end offset {self._range.end})",
             {"start": self._range.start, "end": self._range.end},
         )
 
@@ -153,7 +154,7 @@ class LogReader:
             self._status.check_usable()
         if segment.retired or offset < self._range.start:
             raise SegmentChanged
-        raise corrupt(segment, segment.base_offset, "its file is missing")
+        raise corrupt(segment, segment.base_offset, "the file is missing")
 
     def backwards(self, from_offset: int | None = None, chunk_bytes: int = MIB) -> Iterator[tuple[Buffer, Fields]]:
         """Worker: batches that begin below `from_offset` (default: the end), newest first, down to the one that
@@ -171,7 +172,9 @@ class LogReader:
             except SegmentChanged:
                 changed += 1
                 if changed == READ_ATTEMPTS:
-                    raise CorruptLog(f"{self._status.folder} changes too often to be read", {"offset": end}) from None
+                    raise CorruptLog(
+                        f"cannot read {self._status.folder}: its segments were replaced repeatedly", {"offset": end}
+                    ) from None
 
     def read_backwards(self, before: int, max_bytes: int, up_to: int) -> list[Buffer]:
         """Worker: the batches that come right before the offset `before`, oldest first: about `max_bytes`, but at least
@@ -216,7 +219,9 @@ class LogReader:
                 return self._first_since(timestamp_ms, end)
             except SegmentChanged:
                 continue
-        raise CorruptLog(f"{self._status.folder} changes too often to be searched", {"offset": self._range.start})
+        raise CorruptLog(
+            f"cannot search {self._status.folder}: its segments were replaced repeatedly", {"offset": self._range.start}
+        )
 
     def _first_since(self, timestamp_ms: int, end: int) -> tuple[int, int] | None:
         for segment in self._segments.all:

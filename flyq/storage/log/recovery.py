@@ -1,9 +1,8 @@
-"""Opening a log (S4): decide what of the files is the log, cut a torn tail, refuse damage.
+"""Recovers a log when it is opened (S4).
 
-Sealed segments below the recovery point are believed by the footer of their index (128 bytes each), the last one is
-scanned from the recovery point. A bad batch at or behind that point in the last segment is a torn tail and is cut;
-anything else that does not fit is `CorruptLog`. A missing or bad index is rebuilt from the log. Truncations, resets
-and deletions that a crash interrupted are finished.
+Sealed segments below the recovery point are trusted based on their index footer. The last segment is scanned from the
+recovery point, and an invalid batch there is truncated as a torn tail. Other inconsistencies raise `CorruptLog`.
+Missing or invalid indexes are rebuilt, and interrupted truncations, resets and deletions are completed.
 """
 
 from __future__ import annotations
@@ -82,7 +81,7 @@ class Recovery:
         if state.pending == SWAP:
             put_in_place(self._fs, self._folder, state.swap_base, state.pending_offset)
             self._names = self._fs.list_dir(self._folder)
-            self._report.removed.append(f"segments that were compacted into that of offset {state.swap_base}")
+            self._report.removed.append(f"segments compacted into segment {state.swap_base}")
         bases = self._bases(state)
         point = state.flushed_to(self._point)
         ceiling = state.pending_offset if state.pending == TRUNCATE else NO_END
@@ -94,7 +93,7 @@ class Recovery:
         active = self._active(bases[-1], point, ceiling, epochs, state)
         end = active.next_offset
         if end < state.log_start_offset:
-            raise self._corrupt(end, f"it ends at {end}, before its start {state.log_start_offset}")
+            raise self._corrupt(end, f"log end offset {end} is below log start offset {state.log_start_offset}")
         if epochs.cut_end(end):
             self._report.removed.append(f"leader epochs at or beyond {end}")
         self._remove_leftovers(bases)
@@ -115,7 +114,7 @@ class Recovery:
             self._state_lost = True
             bases = segment_bases(self._names)
             if not bases:
-                raise self._corrupt(0, f"there are no segments, and no state: {error}") from None
+                raise self._corrupt(0, f"no segments and no valid state file: {error}") from None
             self._report.rebuilt.append(f"state file: {error}")
             point = self._point
             compacted = compacted_end(self._fs, self._folder, bases[:-1])
@@ -136,11 +135,11 @@ class Recovery:
         if (not bases or bases[-1] < state.active_base) and state.pending == NOTHING:
             raise self._corrupt(state.active_base, f"the segment that starts at {state.active_base} is missing")
         if not bases or bases[0] > start:
-            raise self._corrupt(start, f"the segment that holds the log's start {start} is missing")
+            raise self._corrupt(start, f"the segment containing log start offset {start} is missing")
         first = max(i for i, base in enumerate(bases) if base <= start)
         for base in bases[:first]:
             mark_deleted(self._fs, stem_of(self._folder, base))
-            self._report.removed.append(f"segment {base}, below the log's start")
+            self._report.removed.append(f"segment {base}, below the log start offset")
         if first:
             self._fs.sync_dir(self._folder)
         return bases[first:]
@@ -149,10 +148,10 @@ class Recovery:
         """Finish the removal of segments of an interrupted truncation."""
         kept = [base for base in bases if base <= offset]
         if not kept:
-            raise self._corrupt(offset, f"the segment that holds offset {offset} is missing")
+            raise self._corrupt(offset, f"the segment containing offset {offset} is missing")
         gone = [stem_of(self._folder, base) for base in bases[len(kept) :]]
         drop_files(self._fs, self._folder, gone, [stem_of(self._folder, kept[-1])])
-        self._report.removed.append(f"everything from offset {offset} on, in a truncation that was interrupted")
+        self._report.removed.append(f"records from offset {offset}, to complete an interrupted truncation")
         return kept
 
     def _finish_reset(self, state: LogState) -> Recovered:
@@ -167,7 +166,7 @@ class Recovery:
         state = msgspec.structs.replace(state, pending=NOTHING)
         write_state(self._fs, self._folder, state)
         self._report.recovery_offset = state.recovery_offset
-        self._report.removed.append(f"everything, in a reset to offset {state.pending_offset} that was interrupted")
+        self._report.removed.append(f"all records, to complete an interrupted reset to offset {state.pending_offset}")
         return Recovered(state, epochs, (segment,), self._report, producers)
 
     # -- segments ---------------------------------------------------------------------------------------------
@@ -208,7 +207,7 @@ class Recovery:
             segment.index = ActiveIndex(*self._choice)
             damage = self._scan_active(segment, size, ceiling, epochs)
         if segment.next_offset < point:
-            reason = str(damage) if damage else f"it ends at offset {segment.next_offset}"
+            reason = str(damage) if damage else f"the segment ends at offset {segment.next_offset}"
             raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {point}")
         if segment.size < size:
             self._report.cut_bytes = size - segment.size
@@ -242,7 +241,7 @@ class Recovery:
         stem = stem_of(self._folder, last_base)
         try:
             epochs = LeaderEpochCache.load(self._fs, self._folder)
-            reason = "it is missing"
+            reason = "the file is missing"
         except CorruptState as error:
             epochs, reason = LeaderEpochCache(self._fs, self._folder), error.message
         if epochs.entries or not (sealed or self._fs.file_size(stem + LOG_SUFFIX)):

@@ -40,7 +40,7 @@ class LogStatus:
     def read_failed(self, error: OSError) -> NoReturn:
         """Raise `CorruptLog` for bytes that the disk does not give back, else `StorageFailed`; the log goes on."""
         if error.errno == errno.EIO:
-            reason = f"the disk cannot read it: {error}"
+            reason = f"disk read error: {error}"
             raise CorruptLog(
                 f"the log in {self.folder} is damaged: {reason}", {"folder": self.folder, "reason": reason}
             ) from error

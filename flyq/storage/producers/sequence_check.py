@@ -1,7 +1,7 @@
-"""What a leader says to a producer's batches before it appends them (P3). Pure.
+"""Validates producer epochs and sequence numbers before a leader appends (P3). No I/O.
 
-In order of judgement: evicted or unknown producer, older epoch, newer epoch, next in sequence, duplicate, older than
-the window, gap. Whatever is refused refuses all batches of the request for the partition: nothing is written.
+Cases are checked in this order: evicted or unknown producer, older epoch, newer epoch, next in sequence, duplicate,
+older than the window, gap. If one batch is rejected, none of the request's batches for the partition is written.
 """
 
 from __future__ import annotations
@@ -88,15 +88,15 @@ def _judge_one(
                 )
             if first != 0:
                 raise UnknownProducer(
-                    f"producer {header.producer_id} is not known here (its state expired or was lost), and its batch "
-                    f"begins at sequence {first}; raise the producer's epoch and begin at 0"
+                    f"producer {header.producer_id} is unknown (its state expired or was lost), and its batch starts "
+                    f"at sequence {first}; bump the producer epoch and restart at sequence 0"
                 )
             _check_room(table, newcomers, now_ms, may_evict)
             return NEW
         before = state.epoch, state.last_sequence
     if epoch < before[0]:
         raise FencedProducer(
-            f"producer {header.producer_id} is at epoch {before[0]}, the batch has the older epoch {epoch}",
+            f"producer {header.producer_id} is at epoch {before[0]}, but the batch has the older epoch {epoch}",
             {"epoch": before[0]},
         )
     if epoch > before[0]:
@@ -123,12 +123,12 @@ def _known_copy(header: BatchHeader, state: ProducerState | None, expected: int)
         # behind what is expected, and all of it before the oldest batch that is remembered
         if (first - expected) & SEQUENCE_MASK >= _BEHIND and (last - oldest.first) & SEQUENCE_MASK >= _BEHIND:
             raise DuplicateSequence(
-                f"sequences {first} to {last} of producer {header.producer_id} are in the log already, at an offset "
-                "that is not remembered any more",
+                f"sequences {first} to {last} of producer {header.producer_id} are duplicates; their offset is no "
+                "longer cached",
                 {"below": oldest.base_offset},
             )
     raise OutOfOrderSequence(
-        f"sequences {first} to {last} of producer {header.producer_id} do not follow: {expected} is next",
+        f"sequences {first} to {last} of producer {header.producer_id} are out of order: expected {expected}",
         {"expected": expected},
     )
 

@@ -1,9 +1,8 @@
-"""Producer snapshots: `<offset>.psnap` holds the producers' state as it was when the log ended at `offset` (P2).
+"""Producer snapshots: `<offset>.psnap` holds the producer state at that log end offset (P2).
 
-One is written when a segment is rolled and when the log is closed cleanly, always after what it covers is on the disk.
-Opening a log and cutting it take the newest whole one that fits and fold the batches behind it. So does what a follower
-is told that must begin at the log's start (F6); the start may come to lie in any segment, so one is kept for each.
-`reset.psnap` carries what a log that starts anew must know over a crash in the middle of the reset.
+A snapshot is written on roll and clean close, after the data it covers is durable. State is restored from the latest
+usable snapshot by replaying later batches. One is kept per segment, because a follower may need the state at the log
+start offset (F6), which can be in any segment. `reset.psnap` preserves the state across a crash during a reset.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
     try:
         found = msgspec.convert(content, _Content, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
-        raise CorruptState(f"{path} does not fit: {error}") from None
+        raise CorruptState(f"{path} is invalid: {error}") from None
     if found.offset != offset:
         raise CorruptState(f"{path} is a snapshot at offset {found.offset}")
     return found.producers

@@ -1,10 +1,9 @@
-"""What a partition remembers of its producers (P2): a pure fold over the batches of its log.
+"""The producer state of a partition, derived from the batches in its log (P2). No I/O.
 
-Per producer id: epoch, the last batches (first and last sequence, base offset), and when the last one came. Leader and
-followers fold the same batches and so have the same state (I13). The window is packed bytes: a few hundred bytes a
-producer, and one slice to move it on.
+Each producer has an epoch, a last append time and a window of recent batches (first and last sequence, base offset),
+packed as bytes to save memory. Replicas apply the same batches and so have the same state (I13).
 
-Times are ms of a clock that never goes back. The dictionary is in the order of the last batch, oldest first.
+Times are monotonic milliseconds. Producers are ordered by last append, oldest first.
 """
 
 from __future__ import annotations
@@ -157,12 +156,12 @@ class ProducerTable:
         for producer_id, epoch, idle_ms, window in rows:
             count, rest = divmod(len(window), ENTRY_SIZE)
             if rest or not 1 <= count <= WINDOW:
-                raise ValueError(f"producer {producer_id} has a window of {len(window)} bytes")
+                raise ValueError(f"producer {producer_id} has an invalid batch window of {len(window)} bytes")
             if producer_id < 0 or not 0 <= epoch <= 32_767 or idle_ms < 0:
-                raise ValueError(f"producer {producer_id}, epoch {epoch}, idle for {idle_ms} ms cannot be")
+                raise ValueError(f"invalid producer state: id {producer_id}, epoch {epoch}, idle for {idle_ms} ms")
             first, last, _ = _ENTRY.unpack_from(window, len(window) - ENTRY_SIZE)
             if first > SEQUENCE_MASK or last > SEQUENCE_MASK:
-                raise ValueError(f"producer {producer_id} has the sequence {max(first, last)}")
+                raise ValueError(f"producer {producer_id} has invalid sequence {max(first, last)}")
             found.append((now_ms - idle_ms, producer_id, ProducerState(epoch, last, now_ms - idle_ms, window)))
         found.sort(key=lambda item: item[0])
         for _, producer_id, state in found:

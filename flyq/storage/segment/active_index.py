@@ -1,7 +1,6 @@
-"""Offset and time index of a segment in memory, and the journal that keeps it across restarts.
+"""The in-memory offset and time index of a segment, and the journal that persists it.
 
-One thread adds; others may search at any time: a column that is searched grows last, so that an index found in it
-exists in the other one.
+One thread appends while others search. The searched column grows last, so a match always exists in the other column.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The batches of one segment, newest first, in bounded memory.
+"""Iterates over a segment's batches in reverse, in bounded memory.
 
-A log can only be walked forward, so the walk goes in windows: from an index entry some way back to where the last
-window began, noting positions; then the window's batches are read in pieces from its end.
+Batches can only be parsed forward, so each window is scanned from an earlier index entry to collect positions, then
+read in chunks from its end.
 """
 
 from __future__ import annotations
@@ -61,4 +61,4 @@ def _marks(
 def _check_epoch(fields: Fields, epochs: LeaderEpochCache) -> None:
     known = epochs.epoch_at(fields[BASE])
     if known not in (fields[EPOCH], UNKNOWN_EPOCH):
-        raise Damage(0, fields[BASE], f"leader epoch {fields[EPOCH]}, the epoch file has {known}")
+        raise Damage(0, fields[BASE], f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {known}")

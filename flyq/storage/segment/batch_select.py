@@ -1,4 +1,4 @@
-"""Which batches of a piece of a log file answer a read: pure, and the check of S5 on all that is sent."""
+"""Selects and verifies the batches in a buffer that a read returns (S5). No I/O."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def select(
         size = fields[LENGTH] + PREFIX_SIZE
         following = expected + fields[DELTA] + 1
         if fields[BASE] != expected or not HEADER_SIZE <= size <= MAX_BATCH_BYTES or following <= expected:
-            bad = f"no batch there (base offset {fields[BASE]}, {size} bytes)"
+            bad = f"invalid batch header (base offset {fields[BASE]}, {size} bytes)"
             break
         if following <= offset:
             at += size
@@ -78,9 +78,9 @@ def select(
 def _misfit(data: memoryview, at: int, size: int, fields: Fields, epoch: int) -> str:
     """What is wrong with a batch that is sent (S5), or ""."""
     if crc32c(data[at + CRC_FROM : at + size]) != fields[CRC]:
-        return "the checksum is wrong"
+        return "checksum mismatch"
     if fields[F_MAGIC] != MAGIC and fields[F_MAGIC] != MAGIC_KAFKA:
-        return f"the batch has the unknown format {fields[F_MAGIC]}"
+        return f"the batch has unknown format {fields[F_MAGIC]}"
     if fields[EPOCH] != epoch and epoch != UNKNOWN_EPOCH:
-        return f"leader epoch {fields[EPOCH]}, the epoch file has {epoch}"
+        return f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {epoch}"
     return ""

@@ -1,4 +1,4 @@
-"""What a segment's files tell of it beyond what the log knows: how many records, since when, how old."""
+"""Reads a segment's record count and times from its files."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Which leader epoch wrote which offsets (S1): pairs (epoch, first offset), both strictly rising.
+"""The leader epoch cache: strictly increasing (epoch, start offset) pairs (S1).
 
-The file has its own checksum and is durable before the first append of an epoch, so that every batch on disk can be
-held against it (S5). Readers in other threads see one immutable state or the next.
+The checksummed file is durable before an epoch's first append, so every stored batch can be validated against it (S5).
+Other threads read immutable snapshots.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ class LeaderEpochCache:
         try:
             entries = tuple(EpochEntry(epoch, start) for epoch, start in content)
         except (TypeError, ValueError):
-            raise CorruptState(f"{path} does not hold pairs of numbers") from None
+            raise CorruptState(f"{path} does not contain (epoch, offset) pairs") from None
         if any(type(number) is not int for entry in entries for number in entry):
-            raise CorruptState(f"{path} does not hold pairs of numbers")
+            raise CorruptState(f"{path} does not contain (epoch, offset) pairs")
         if any(a.epoch >= b.epoch or a.start >= b.start for a, b in pairwise(entries)):
-            raise CorruptState(f"{path} is not in order")
+            raise CorruptState(f"the entries of {path} are out of order")
         return cls(fs, folder, entries)
 
     @property
@@ -166,6 +166,6 @@ def epoch_check(epochs: LeaderEpochCache) -> Callable[[Fields], str]:
             known, end = epochs.span(fields[BASE])
         if known in (fields[EPOCH], UNKNOWN_EPOCH):
             return ""
-        return f"leader epoch {fields[EPOCH]}, the epoch file has {known}"
+        return f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {known}"
 
     return check

@@ -1,15 +1,13 @@
-"""Bytes of index files. All numbers are little-endian.
+"""The index file format. All integers are little-endian.
 
-Offset index entries have 8 bytes: u32 relative offset, u32 position. Time index entries have 12: i64 timestamp, u32
-relative offset, and mean: every batch of the segment before that offset has a max_timestamp at or below it. Both
-columns rise strictly.
+An offset entry is a u32 relative offset and a u32 position. A time entry is an i64 timestamp and a u32 relative offset;
+no earlier batch in the segment has a larger max_timestamp. Both columns strictly increase.
 
-A sealed file is entries, then a 128-byte footer with checksums of itself and of the entries. The file of an active
-segment is a journal: blocks of entries, each closed by a check entry (relative offset 0xFFFFFFFF or timestamp -1,
-and the CRC-32C of everything before, started from the segment's base offset). What stands behind the last good
-check entry does not count. The checksum of an offset block also covers the one that the time journal had then:
-offset entries count only together with the time entries that belong to them, though neither file is synced. So no
-stale, misaligned, torn or over-long index is ever believed.
+A sealed file ends with a 128-byte footer with checksums of itself and the entries. An active segment's file is a
+journal of blocks, each ending in a check entry: relative offset 0xFFFFFFFF or timestamp -1, and the CRC-32C of all
+preceding bytes, seeded with the base offset. Data after the last valid check entry is ignored. An offset block's
+checksum also covers the time journal's, which keeps the two consistent although neither is synced. Stale, misaligned,
+torn and overlong indexes are therefore detected.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Which batches of a segment get an index entry. A plug-in is an entry point in the group `flyq.index-strategy`.
+"""Strategies that select which batches get an index entry.
 
-A log never depends on one: where the strategy is not installed, or fails, entries are chosen as by sparse-bytes.
+If a plugin is missing or fails, the log falls back to sparse-bytes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from flyq.model.topic_config import TopicConfig
 _log = logging.getLogger("flyq.storage")
 
 Wants: TypeAlias = Callable[["Candidate"], bool]
-"""Does this batch get an entry? Pure: a rebuild of the same bytes chooses the same entries."""
+"""Returns whether a batch gets an index entry. Must be deterministic, so that a rebuild selects the same entries."""
 
 MOST_SCANNED = 1024 * 1024
 """Bytes. Strategies that count something else make an entry so far behind the last one all the same: nothing bounds
@@ -24,9 +24,18 @@ how large that many records, or so much time, may be, and a read scans from the 
 
 
 class Candidate(NamedTuple):
-    """A batch of a segment, and the entry before it (the segment's start, as long as there is none). Positions are
-    bytes of the segment's file, `relative` offsets count from its base offset. `newest` is the largest timestamp (ms)
-    of the segment before that batch, -1 = there is none."""
+    """A batch that may get an index entry.
+
+    Before the first entry, the `last_` fields describe the start of the segment.
+
+    Attributes:
+        position: The batch's byte position in the segment file.
+        relative: The batch's offset relative to the segment's base offset.
+        newest: The largest timestamp (ms) in the segment before this batch, or -1.
+        last_position: `position` of the previous entry.
+        last_relative: `relative` of the previous entry.
+        last_newest: `newest` of the previous entry.
+    """
 
     position: int
     relative: int
@@ -37,14 +46,28 @@ class Candidate(NamedTuple):
 
 
 class IndexStrategy(Protocol):
-    """A way to choose entries."""
+    """Selects the batches to index. Register it in the `flyq.index-strategy` entry point group."""
 
     def tag(self, config: TopicConfig) -> str:
-        """ASCII, at most 64 characters: two segments with the same tag were indexed alike."""
+        """Identify the strategy and its settings. Indexes with a different tag are rebuilt.
+
+        Args:
+            config: The topic's configuration.
+
+        Returns:
+            At most 64 ASCII characters.
+        """
         ...
 
     def wants(self, config: TopicConfig) -> Wants:
-        """The choice under a configuration."""
+        """Create the predicate that selects batches.
+
+        Args:
+            config: The topic's configuration.
+
+        Returns:
+            A deterministic function that returns True if a `Candidate` gets an entry.
+        """
         ...
 
 
@@ -119,7 +142,7 @@ def index_choice(config: TopicConfig, partition: int) -> tuple[str, Wants]:
     try:
         tag, wants = strategy.tag(config), strategy.wants(config)
     except Exception as error:
-        raise InvalidConfig(f"the index-strategy {name!r} fails: {error!r}") from error
+        raise InvalidConfig(f"index strategy {name!r} failed: {error!r}") from error
     return tag.encode("ascii", "replace").decode()[:MAX_TAG], _guarded(name, wants)
 
 
@@ -128,7 +151,7 @@ def choice_of_log(config: TopicConfig, partition: int) -> tuple[str, Wants]:
     try:
         return index_choice(config, partition)
     except InvalidConfig as error:
-        _log.warning("%s; indexing by %s", error.message, _SPARSE.tag(config), extra={"event": "index_strategy"})
+        _log.warning("%s; falling back to %s", error.message, _SPARSE.tag(config), extra={"event": "index_strategy"})
         return _SPARSE.tag(config), _SPARSE.wants(config)
 
 
@@ -143,7 +166,7 @@ def _guarded(name: str, wants: Wants) -> Wants:
         except Exception as error:
             if not told:
                 told = True
-                _log.warning("the index-strategy %r fails: %r", name, error, extra={"event": "index_strategy"})
+                _log.warning("index strategy %r failed: %r", name, error, extra={"event": "index_strategy"})
             return at.position - at.last_position >= _FALLBACK_BYTES
 
     return choose

@@ -1,4 +1,4 @@
-"""Bring a segment that will be appended to in line with what is in its file: recovery and truncation."""
+"""Restores an active segment's in-memory state from its file, for recovery and truncation."""
 
 from __future__ import annotations
 

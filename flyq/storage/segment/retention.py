@@ -1,7 +1,7 @@
-"""Which old segments go: a pure choice by a strategy of the topic. The leader carries it out as a move of the log's
-start (L10), which the followers follow.
+"""Strategies that select old segments to delete. No I/O.
 
-Whole sealed segments only, oldest first, never beyond the high watermark (L10: log start <= HW).
+Only whole sealed segments below the high watermark are deleted, oldest first. The leader advances the log start offset,
+and followers replicate the change (L10).
 """
 
 from __future__ import annotations
@@ -21,10 +21,20 @@ a running consumer has read it. This is the interval at which Kafka checks reten
 
 
 class RetentionStrategy(Protocol):
-    """A choice without I/O and clock; plug-ins register it under the entry point group `flyq.retention`."""
+    """Selects the segments to delete. Register it in the `flyq.retention` entry point group."""
 
     def choose(self, segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int) -> int:
-        """How many of the oldest `segments` (ordered by offset, the active one last) may be deleted now."""
+        """Select segments without doing I/O or reading a clock.
+
+        Args:
+            segments: All segments, oldest first; the last one is active.
+            config: The topic's configuration.
+            now_ms: The current time in milliseconds since the Unix epoch.
+            high_watermark: The partition's high watermark.
+
+        Returns:
+            How many of the oldest segments to delete. Only sealed segments below the high watermark are deleted.
+        """
         ...
 
 

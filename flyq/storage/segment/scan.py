@@ -1,4 +1,4 @@
-"""Walk over the batches of a log file, forward, in large reads: recovery, index rebuilds, timestamps, offline tools."""
+"""Scans the batches of a log file in order, using large reads."""
 
 from __future__ import annotations
 
@@ -52,24 +52,24 @@ def scan(
                 need = size
                 break
             if verify and crc32c(view[at + CRC_FROM : at + size]) != fields[CRC]:
-                raise Damage(position + at, expected, "the checksum is wrong")
+                raise Damage(position + at, expected, "checksum mismatch")
             yield position + at, fields, view[at : at + size]
             expected += fields[DELTA] + 1
             at += size
         position += at
         if position + need > end and position < end:
-            raise Damage(position, expected, f"the batch needs {need} bytes, {end - position} are there")
+            raise Damage(position, expected, f"the batch needs {need} bytes, but only {end - position} remain")
         if have < want:
-            raise Damage(position, expected, "the file ends early")
+            raise Damage(position, expected, "unexpected end of file")
 
 
 def _misfit(fields: Fields, size: int, expected: int) -> str:
     if size < HEADER_SIZE or size > MAX_BATCH_BYTES:
-        return f"a batch cannot have {size} bytes"
+        return f"invalid batch size of {size} bytes"
     if fields[BASE] != expected:
-        return f"the batch there names base offset {fields[BASE]}"
+        return f"unexpected base offset {fields[BASE]}"
     if fields[DELTA] < 0:
-        return "the batch has a negative number of offsets"
+        return "the batch has a negative offset delta"
     if fields[F_MAGIC] != MAGIC and fields[F_MAGIC] != MAGIC_KAFKA:
-        return f"the batch has the unknown format {fields[F_MAGIC]}"
+        return f"the batch has unknown format {fields[F_MAGIC]}"
     return ""

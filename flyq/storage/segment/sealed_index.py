@@ -1,4 +1,4 @@
-"""The index of a sealed segment: two read-only maps, verified against their checksums each time they are mapped."""
+"""The memory-mapped indexes of a sealed segment. Checksums are verified each time they are mapped."""
 
 from __future__ import annotations
 

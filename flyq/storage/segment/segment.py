@@ -1,8 +1,7 @@
-"""One segment: a log file named by its first offset, with an offset and a time index.
+"""A segment: a log file named after its base offset, with an offset index and a time index.
 
-The last segment of a log is active: it is appended to by one thread and its index lives in memory. The others are
-sealed: their files never change, their index is mapped. Readers in other threads only ever see whole batches, because
-`size` and `next_offset` grow after the bytes are in the file.
+The last segment is active: one thread appends to it, and its index is in memory. The others are sealed and immutable.
+Concurrent readers see only complete batches, because `size` and `next_offset` are updated after the write.
 """
 
 from __future__ import annotations
@@ -151,7 +150,7 @@ class Segment:
                 found = file.size()
                 file.close()
                 raise CorruptLog(
-                    f"{self.path} has {found} bytes, {self.size} are known: something else writes to it",
+                    f"{self.path} has {found} bytes, expected {self.size}: another process may be writing to it",
                     {"folder": self._folder, "offset": self.next_offset},
                 )
             self._append_file = file
@@ -233,7 +232,7 @@ class Segment:
             raise
         if written != len(data):
             self._cut_back(file)
-            raise ShortWrite(f"only {written} of {len(data)} bytes fit")
+            raise ShortWrite(f"only {written} of {len(data)} bytes were written")
         return position
 
     def _cut_back(self, file: File) -> None:
@@ -241,7 +240,7 @@ class Segment:
         try:
             file.truncate(self.size)
         except OSError as error:
-            raise TruncationFailed(f"cutting a failed write off {self.path} failed: {error}") from error
+            raise TruncationFailed(f"could not truncate {self.path} after a failed write: {error}") from error
 
     def note(self, position: int, base_offset: int, max_timestamp: int) -> None:
         """Index a batch that was written at `position`."""
@@ -363,7 +362,7 @@ class Segment:
         except Damage as damage:
             raise corrupt(self, damage.offset, str(damage)) from None
         if next_offset != self.next_offset:
-            raise corrupt(self, next_offset, f"it ends at offset {next_offset}, not at {self.next_offset}")
+            raise corrupt(self, next_offset, f"the segment ends at offset {next_offset}, expected {self.next_offset}")
         self.max_timestamp = newest
         return index
 

@@ -1,4 +1,4 @@
-"""The first record at or after a time, inside one segment."""
+"""Finds the first record at or after a timestamp in a segment."""
 
 from __future__ import annotations
 

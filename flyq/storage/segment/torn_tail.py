@@ -1,4 +1,4 @@
-"""What stands behind the first bad batch of a log's last segment: nothing as a rule, else it is kept to look at."""
+"""Preserves data that follows the first invalid batch of the last segment, for inspection."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def keep_tail(fs: FileSystem, folder: str, segment: Segment, size: int) -> str:
         with contextlib.suppress(OSError):
             fs.unlink(path)
         if is_full(error):
-            why = f"{size - segment.size} bytes behind a damaged batch must be kept before they are cut"
+            why = f"{size - segment.size} bytes after a damaged batch must be saved before truncation"
             raise OSError(error.errno, why, path) from error
         raise
     return path
@@ -55,7 +55,7 @@ def _copy(source: File, at: int, end: int, fs: FileSystem, path: str) -> None:
         while at < end:
             piece = source.pread(min(MIB, end - at), at)
             if not piece:
-                raise OSError(errno.EIO, "the file became shorter while it was read", source.path)
+                raise OSError(errno.EIO, "the file was truncated while being read", source.path)
             if target.append([piece]) != len(piece):
                 raise OSError(errno.ENOSPC, "short write", path)
             at += len(piece)

@@ -1,4 +1,4 @@
-"""A sealed segment read from its first byte to its last, with the checks of S5."""
+"""Verifies a segment's batches (S5), and its indexes against those batches."""
 
 from __future__ import annotations
 
@@ -24,14 +24,16 @@ def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], Non
         if fields[BASE] >= epoch_end:
             epoch, epoch_end = epochs.span(fields[BASE])
         if epoch not in (fields[EPOCH], UNKNOWN_EPOCH):
-            raise Damage(position, expected, f"leader epoch {fields[EPOCH]}, the epoch file has {epoch}")
+            raise Damage(
+                position, expected, f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {epoch}"
+            )
         expected = fields[BASE] + fields[DELTA] + 1
         unpaced += len(data)
         if unpaced >= PIECE:
             pace(unpaced)
             unpaced = 0
     if expected != segment.next_offset:
-        raise Damage(segment.size, expected, f"the segment ends there, not at offset {segment.next_offset}")
+        raise Damage(segment.size, expected, f"unexpected end of segment; expected end offset {segment.next_offset}")
     pace(unpaced)
 
 
@@ -57,13 +59,16 @@ def index_fault(segment: Segment) -> str:
                 relative, position = next(entries, (-1, -1))
             while 0 <= before <= here:
                 if newest > promised:
-                    return f"a record before offset {segment.base_offset + before} is newer than it says"
+                    return f"a record before offset {segment.base_offset + before} is newer than its time index entry"
                 promised, before = next(timed, (NO_TIMESTAMP, -1))
             newest = max(newest, fields[MAX_TIMESTAMP])
     except Damage as damage:
         raise corrupt(segment, damage.offset, str(damage)) from None
     if relative >= 0:
-        return f"no batch begins at offset {segment.base_offset + relative}, byte {position}, as it says"
+        return (
+            f"the offset index points to offset {segment.base_offset + relative}, byte {position}, where no batch "
+            "begins"
+        )
     if before >= 0:
-        return f"no batch begins at offset {segment.base_offset + before}, for which it has a time"
+        return f"the time index points to offset {segment.base_offset + before}, where no batch begins"
     return ""

@@ -1,8 +1,7 @@
-"""Segment files read without a broker: what `flyq log dump|verify|stat|reindex` needs.
+"""Reads segment files without a broker, for the `flyq log` commands.
 
-Plain functions and generators over a filesystem; only `reindex` writes. `offline_verify` looks for problems. A path is
-a partition's folder or one `.log` file in it. Without a `partition.meta` the files are read all the same: this is for
-looking at what is there. Nothing here may run on a folder that a broker has open, `reindex` above all.
+A path is a partition directory or one `.log` file; `partition.meta` is optional. Only `reindex` writes. Do not use
+these functions on a directory that a broker has open.
 """
 
 from __future__ import annotations
@@ -115,7 +114,7 @@ def find_segments(fs: FileSystem, path: str) -> list[SegmentFile]:
         if wanted in ("", file.rpartition("/")[2])
     ]
     if not found:
-        raise UnknownPartition(f"{path} holds no log files; name a partition's folder or one of its .log files")
+        raise UnknownPartition(f"{path} contains no log files; specify a partition directory or one of its .log files")
     return found
 
 

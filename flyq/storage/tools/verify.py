@@ -1,4 +1,4 @@
-"""Everything that is wrong with a partition's files, found without a broker (`flyq log verify`)."""
+"""Verifies a partition's files without a broker (`flyq log verify`)."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem
     expected = -1
     for segment in segments:
         if whole and expected not in (-1, segment.base_offset):
-            reason = f"the segment before ends at offset {expected}"
+            reason = f"the previous segment ends at offset {expected}"
             yield Problem("gap", segment.path, 0, segment.base_offset, reason)
         expected = yield from _verify_segment(fs, segment, epochs, deep)
 
@@ -73,7 +73,7 @@ def _verify_segment(
             newest = max(newest, header.max_timestamp)
             known = epochs.epoch_at(header.base_offset) if epochs is not None else UNKNOWN_EPOCH
             if header.leader_epoch < epoch or known not in (header.leader_epoch, UNKNOWN_EPOCH):
-                wanted = f"the epoch file has {known}" if known != UNKNOWN_EPOCH else f"{epoch} came before"
+                wanted = f"the epoch file has {known}" if known != UNKNOWN_EPOCH else f"an earlier batch has {epoch}"
                 reason = f"leader epoch {header.leader_epoch}, but {wanted}"
                 yield Problem("epoch", segment.path, batch.position, header.base_offset, reason)
             epoch = header.leader_epoch
@@ -121,22 +121,30 @@ def _verify_index(
     found = read_index(fs, stem)
     if found is None:
         if not segment.last:
-            yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, "missing or damaged; reindex it")
+            yield Problem(
+                "index", stem + OFFSETS.suffix, -1, segment.base_offset, "missing or damaged; run `flyq log reindex`"
+            )
         return
     footer, offsets, times = found
     if (footer.base_offset, footer.next_offset, footer.log_size) != (segment.base_offset, next_offset, segment.size):
-        yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, "it belongs to another log; reindex it")
+        yield Problem(
+            "index",
+            stem + OFFSETS.suffix,
+            -1,
+            segment.base_offset,
+            "the index belongs to another log; run `flyq log reindex`",
+        )
         return
     for relative, position in offsets:
         if places.get(segment.base_offset + relative) != position:
-            reason = f"no batch of offset {segment.base_offset + relative} is at position {position}"
+            reason = f"no batch with offset {segment.base_offset + relative} at position {position}"
             yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset + relative, reason)
     for timestamp, relative in times:
         if newest_before.get(segment.base_offset + relative) != timestamp:
             reason = f"{timestamp} is not the largest timestamp before offset {segment.base_offset + relative}"
             yield Problem("index", stem + TIMES.suffix, -1, segment.base_offset + relative, reason)
     if footer.max_timestamp != newest:
-        reason = f"it names the largest timestamp {footer.max_timestamp}, the log has {newest}"
+        reason = f"the largest timestamp is {footer.max_timestamp} in the index, but {newest} in the log"
         yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, reason)
 
 
@@ -149,5 +157,5 @@ def _verify_state(fs: FileSystem, folder: str, segments: list[SegmentFile]) -> I
     if state is None:
         yield Problem("state", folder, -1, -1, "the state file is missing or damaged")
     elif segments[0].base_offset > state.log_start_offset:
-        reason = f"the segment that holds the log's start {state.log_start_offset} is missing"
+        reason = f"the segment containing log start offset {state.log_start_offset} is missing"
         yield Problem("gap", folder, -1, state.log_start_offset, reason)

@@ -53,7 +53,7 @@ def test_another_strategy_is_stale_until_it_is_built(flyq: Flyq, filled: str) ->
             break
         if row["gap_count"]:
             seen = max(seen, row["gap_count"])
-            assert row["gaps"][0]["reason"] == "it was built by sparse-bytes:4096, not by per-batch"
+            assert row["gaps"][0]["reason"] == "built with sparse-bytes:4096, but the topic uses per-batch"
             assert row["stale_records"] == sum(gap["to_offset"] - gap["from_offset"] for gap in row["gaps"])
             assert row["health"] == "stale"
         assert time.monotonic() < deadline, row

@@ -59,7 +59,7 @@ def test_a_dry_run_changes_nothing(flyq: Flyq, topic: str) -> None:
     fill(flyq, name)
     [young] = rows_of(flyq, "describe", name)
     assert young["state"] == "min-compaction-lag"
-    assert "too young" in young["reason"]
+    assert "newer than min.compaction.lag.ms" in young["reason"]
     assert {held["reason"] for held in young["held"]} == {"min-compaction-lag", "active-segment"}
     [row] = rows_of(flyq, "run", name, "--wait")  # not below min.compaction.lag, whoever asks
     assert row["result"] == "nothing to do"

@@ -113,7 +113,7 @@ async def test_a_full_disk_refuses_writes_and_lets_you_delete(disk: LoopDisk, br
     async with flyq.connect(broker.address, close_timeout_ms=200) as client:
         await client.admin.create_topics({"big": {"num_partitions": 1}, "small": {"num_partitions": 1}})
         async with client.producer(delivery_timeout_ms=2000) as producer:
-            with pytest.raises(FlyqError, match=r"full|fit"):
+            with pytest.raises(FlyqError, match=r"full|bytes were written"):
                 while True:
                     await producer.send_and_wait("big", bytes(1 << 20))
                     sent += 1

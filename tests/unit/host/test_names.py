@@ -92,7 +92,7 @@ async def test_all_who_wait_hear_the_outcome_and_the_next_asks_anew(server: Name
 
 
 async def test_what_can_be_no_name_is_an_error_of_names() -> None:
-    with pytest.raises(socket.gaierror, match="no host name"):
+    with pytest.raises(socket.gaierror, match="invalid host name"):
         await look_up("a" * 70 + ".example", 1)
 
 

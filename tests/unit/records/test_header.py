@@ -68,11 +68,11 @@ def test_too_few_bytes(size: int) -> None:
     ("code", "at", "value", "told"),
     [
         (">q", 0, -1, "negative"),
-        (">i", 8, 48, "claims 60 bytes"),
-        (">i", 8, -1, "claims 11 bytes"),
-        (">i", 8, -(2**31), "claims"),
-        (">i", 8, 2**31 - 1, "claims"),
-        (">i", 8, 1000, "bytes are there|are there"),
+        (">i", 8, 48, "declares 60 bytes"),
+        (">i", 8, -1, "declares 11 bytes"),
+        (">i", 8, -(2**31), "declares"),
+        (">i", 8, 2**31 - 1, "declares"),
+        (">i", 8, 1000, "are available"),
         (">b", 16, 1, "unknown format 1"),
         (">b", 16, -1, "unknown format -1"),
         (">i", 23, -1, "negative"),
@@ -88,7 +88,7 @@ def test_impossible_fields_are_refused_before_the_checksum(code: str, at: int, v
 def test_the_limit_is_the_callers() -> None:
     batch = small_batch()
     check_batch(batch, 0, len(batch), limit=len(batch))
-    with pytest.raises(CorruptBatch, match=f"allowed are 61 to {len(batch) - 1}"):
+    with pytest.raises(CorruptBatch, match=f"valid range is 61 to {len(batch) - 1}"):
         check_batch(batch, 0, len(batch), limit=len(batch) - 1)
 
 
@@ -108,7 +108,7 @@ def test_a_flip_of_three_to_two_in_magic_does_not_pass_as_records() -> None:
     from flyq.records.reader import decode_records
 
     batch = changed(small_batch(), ">b", 16, 2, seal=False)
-    with pytest.raises(CorruptBatch, match="body of format 2"):
+    with pytest.raises(CorruptBatch, match="body format 2"):
         decode_records(batch, check_batch(batch, 0, len(batch)))
 
 

@@ -47,7 +47,7 @@ def test_a_large_column_of_good_headers_is_read() -> None:
 
 def test_too_many_headers_of_a_record_are_refused_in_large_columns_too() -> None:
     headers = [(("n", b"v" * 300_000),), (("n", b""),) * (MAX_HEADERS_PER_RECORD + 1)]
-    with pytest.raises(CorruptBatch, match="1001 headers"):
+    with pytest.raises(CorruptBatch, match="too many headers: 1001"):
         decode_body(encode_body(None, None, [b"x"] * 2, headers), 2)
 
 

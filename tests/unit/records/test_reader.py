@@ -87,7 +87,7 @@ def test_a_body_that_is_no_strict_cbor_is_corrupt(body: bytes) -> None:
 
 def test_the_header_must_count_what_the_body_holds() -> None:
     batch = batch_of(encode(GOOD), count=2, last_delta=5)
-    with pytest.raises(CorruptBatch, match="counts its records wrongly"):
+    with pytest.raises(CorruptBatch, match="incorrect record count"):
         decode_columns(batch, check_batch(batch, 0, len(batch)))
 
 

@@ -44,16 +44,16 @@ def test_several_batches_are_found_with_their_places() -> None:
         (changed(">h", 21, 1 << 8), "may set only the codec"),
         (changed(">h", 21, -(2**15)), "may set only the codec"),
         (hole_batch(0, 5, 0), "may set only the codec"),
-        (changed(">i", 23, 0), "last_offset_delta 0 and 3 records disagree"),
-        (changed(">i", 23, 2**31 - 1), "disagree"),
+        (changed(">i", 23, 0), "last_offset_delta 0 does not match the record count 3"),
+        (changed(">i", 23, 2**31 - 1), "does not match the record count"),
         (changed(">i", 57, 0), "1 to 1000000 records, not 0"),
         (changed(">i", 57, 2**31 - 1), "records, not 2147483647"),
-        (changed(">q", 27, -1), "timestamps -1 to 1000 cannot be"),
-        (changed(">q", 27, 1001), "timestamps 1001 to 1000 cannot be"),
-        (changed(">q", 35, 2**62 + 1), "cannot be"),
-        (changed(">q", 43, -2), "producer id -2 cannot be"),
-        (changed(">q", 43, 5), "producer id 5 comes with the epoch -1"),
-        (changed(">i", 53, -1, changed(">h", 51, 0, changed(">q", 43, 5))), "epoch 0 and the sequence -1"),
+        (changed(">q", 27, -1), "invalid timestamps: base -1, maximum 1000"),
+        (changed(">q", 27, 1001), "invalid timestamps: base 1001, maximum 1000"),
+        (changed(">q", 35, 2**62 + 1), "invalid timestamps"),
+        (changed(">q", 43, -2), "invalid producer id -2"),
+        (changed(">q", 43, 5), "producer id 5 has epoch -1"),
+        (changed(">i", 53, -1, changed(">h", 51, 0, changed(">q", 43, 5))), "epoch 0 and sequence -1"),
     ],
 )
 def test_fields_that_contradict_each_other(bad: bytearray, told: str) -> None:
@@ -64,7 +64,7 @@ def test_fields_that_contradict_each_other(bad: bytearray, told: str) -> None:
 
 
 def test_an_empty_produce_is_refused() -> None:
-    with pytest.raises(InvalidBatch, match="holds no batch"):
+    with pytest.raises(InvalidBatch, match="contains no batch"):
         check_produced(b"")
 
 
@@ -77,7 +77,7 @@ def test_bytes_behind_the_last_batch_are_refused() -> None:
 def test_a_wrong_checksum_names_the_offsets() -> None:
     data = batch()
     data[-1] ^= 1
-    with pytest.raises(CorruptBatch, match="offsets 0 to 2 fails its checksum"):
+    with pytest.raises(CorruptBatch, match="checksum mismatch in the batch at offsets 0 to 2"):
         check_produced(data)
 
 
@@ -92,7 +92,7 @@ def test_the_topics_limit() -> None:
 def test_unknown_codecs_and_lying_sizes() -> None:
     with pytest.raises(UnsupportedCodec):
         check_produced(changed(">h", 21, 6))
-    with pytest.raises(InvalidBatch, match="would inflate to"):
+    with pytest.raises(InvalidBatch, match="would decompress to"):
         check_produced(changed(">I", 61, 2**32 - 1, batch(codec=3)))
     with pytest.raises(InvalidBatch, match="2 bytes cannot hold 3 records"):
         check_produced(changed(">I", 61, 2, batch(codec=3)))

@@ -95,9 +95,7 @@ def test_one_that_is_to_be_built_anew_is_read_from_the_log_meanwhile(log: Log) -
     assert not index.describe(KEY)[0].gaps
     assert index.rebuild(["key"]) == 1
     [key] = index.describe(KEY)
-    assert [(gap.base_offset, gap.next_offset, gap.reason) for gap in key.gaps] == [
-        (0, 3, "it is to be built anew, as was asked")
-    ]
+    assert [(gap.base_offset, gap.next_offset, gap.reason) for gap in key.gaps] == [(0, 3, "a rebuild was requested")]
     assert find(index, b"b").offsets == [1]
     assert index.step(no_pace)
     assert not index.describe(KEY)[0].gaps

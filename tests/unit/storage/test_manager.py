@@ -208,7 +208,7 @@ def test_a_created_log_is_owned_before_anything_is_in_it() -> None:
 
 def test_a_partition_is_created_once() -> None:
     logs = with_two_logs(SimFileSystem())
-    with pytest.raises(PartitionOffline, match="created here before"):
+    with pytest.raises(PartitionOffline, match="already exists on this broker"):
         logs.create(identity("orders", 5), CONFIG)
     assert records(logs.logs[ORDERS]) == 3
 

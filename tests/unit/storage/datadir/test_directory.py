@@ -59,14 +59,14 @@ def test_a_folder_of_another_cluster_or_broker_is_refused(fs: SimFileSystem, clu
 def test_a_newer_format_is_refused_in_plain_words(fs: SimFileSystem) -> None:
     newer = {"format_version": FORMAT_VERSION + 1, "cluster_id": "c1", "broker_id": 1, "something": "new"}
     write_checked(fs, f"/d/{FOLDER_META}", b"FQDF", newer)
-    with pytest.raises(CorruptState, match=r"newer FlyQ.*start the newer version"):
+    with pytest.raises(CorruptState, match=r"newer FlyQ.*run the newer version"):
         check_folder_meta(fs, "/d", "c1", 1)
 
 
 @pytest.mark.parametrize("content", [None, [], {"format_version": 1}, {"format_version": "x", "cluster_id": 3}])
 def test_content_of_another_shape_is_damage(fs: SimFileSystem, content: object) -> None:
     write_checked(fs, f"/d/{FOLDER_META}", b"FQDF", content)
-    with pytest.raises(CorruptState, match=r"flyq\.meta does not fit.*restore"):
+    with pytest.raises(CorruptState, match=r"flyq\.meta is invalid.*restore"):
         read_folder_meta(fs, "/d")
 
 

@@ -77,5 +77,5 @@ def test_a_missing_or_damaged_manifest_is_refused_with_advice() -> None:
 def test_content_of_another_shape_is_damage(content: object) -> None:
     fs = folder()
     write_checked(fs, "/d/manifest", b"FQMF", content)
-    with pytest.raises(CorruptState, match="list of partitions"):
+    with pytest.raises(CorruptState, match="valid partition list"):
         Manifest.load(fs, "/d")

@@ -79,7 +79,7 @@ def test_truncate_respects_high_watermark_and_start(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 50)
     log.high_watermark = 30
-    with pytest.raises(OffsetOutOfRange, match="I8"):
+    with pytest.raises(OffsetOutOfRange, match="below the high watermark"):
         log.truncate_to(29)
     assert log.log_end_offset == 50
     log.truncate_to(30)

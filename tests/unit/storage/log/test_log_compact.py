@@ -253,7 +253,7 @@ def test_a_pass_over_what_is_gone_is_abandoned(log: Log) -> None:
 def test_a_full_disk_changes_nothing(log: Log, fs: SimFileSystem) -> None:
     fill(log)
     before = offsets(log)
-    with pytest.raises(StorageFull, match="kept free"):
+    with pytest.raises(StorageFull, match="plus a reserve"):
         done = begin(log, keep_free=2**50)
         done.learn()
         next(done.rewrite())
@@ -301,7 +301,7 @@ def test_a_batch_that_becomes_too_large_stops_the_pass(log: Log, monkeypatch: py
     monkeypatch.setattr(rewrite, "MAX_BATCH_BYTES", 80)
     done = begin(log)
     done.learn()
-    with pytest.raises(RecordTooLarge, match="superseded"):
+    with pytest.raises(RecordTooLarge, match="99 bytes after compaction; the limit is 80"):
         list(done.rewrite())
 
 

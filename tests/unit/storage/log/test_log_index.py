@@ -84,7 +84,7 @@ def test_what_is_found_wrong_is_built_anew(log: Log) -> None:
 
 @pytest.mark.parametrize(
     ("entry", "said"),
-    [((1, 5), "no batch begins at offset 1, byte 5"), ((10**6, 10**7), "offset 1000000, byte 10000000")],
+    [((1, 5), "offset 1, byte 5, where no batch begins"), ((10**6, 10**7), "offset 1000000, byte 10000000")],
 )
 def test_entries_that_name_no_batch(log: Log, entry: tuple[int, int], said: str) -> None:
     segment = log._segments.all[0]
@@ -97,11 +97,11 @@ def test_times_that_promise_too_much(log: Log) -> None:
     _, positions = segment.built_index(log._indexes.choice).raw()
     relative = TIMES.entry.unpack_from(positions, len(positions) - TIMES.entry.size)[1]
     replaced(segment, b"", TIMES.entry.pack(NOW, relative))
-    assert "newer than it says" in index_fault(segment)
+    assert "newer than its time index entry" in index_fault(segment)
     replaced(segment, b"", TIMES.entry.pack(NOW + 10**6, relative))
     assert index_fault(segment) == ""
     replaced(segment, b"", TIMES.entry.pack(NOW, 10**6))
-    assert "for which it has a time" in index_fault(segment)
+    assert "the time index points to" in index_fault(segment)
 
 
 def test_another_strategy_leaves_gaps_until_it_is_built(log: Log) -> None:
@@ -110,7 +110,7 @@ def test_another_strategy_leaves_gaps_until_it_is_built(log: Log) -> None:
     assert [(gap.base_offset, gap.next_offset) for gap in state.gaps] == [
         (segment.base_offset, segment.next_offset) for segment in log._segments.all
     ]
-    assert {gap.reason for gap in state.gaps} == {"it was built by sparse-bytes:256, not by per-batch"}
+    assert {gap.reason for gap in state.gaps} == {"built with sparse-bytes:256, but the topic uses per-batch"}
     assert state.since_ms == NOW and state.built_ms == -1
     assert log.verify_indexes(0, ALL) == ([], -1), "an old index says the truth"
     log.renew_active()
@@ -167,7 +167,7 @@ def test_rebuilding_on_request(log: Log) -> None:
     steps = 0
     while log.stale_segments():
         assert len(log.index_state().gaps) == sealed - steps
-        assert {gap.reason for gap in log.index_state().gaps} == {"it is to be built anew, as was asked"}
+        assert {gap.reason for gap in log.index_state().gaps} == {"a rebuild was requested"}
         assert log.reindex_step() == (steps < sealed - 1)
         steps += 1
     assert steps == sealed
@@ -184,7 +184,7 @@ def test_without_room_it_is_in_memory_and_said(log: Log) -> None:
     segment = log._segments.all[0]
     segment.index = segment.built_index(log._indexes.choice)
     assert isinstance(segment.index, ActiveIndex)
-    assert log.index_state().gaps[0].reason == "its files could not be written; it is in memory"
+    assert log.index_state().gaps[0].reason == "the index files could not be written; the index is in memory only"
     log.reindex_step(9)
     assert log.index_state().gaps == ()
 

@@ -103,7 +103,7 @@ def test_whole_batches_are_not_cut_before_there_is_room_to_keep_them() -> None:
 
     for room in (0, 1, size // 2, size // 10 * 9 - 1):
         fs.limit_space(room)
-        with pytest.raises(StorageFull, match=rf"{size // 10 * 9} bytes .* kept before they are cut"):
+        with pytest.raises(StorageFull, match=rf"{size // 10 * 9} bytes .* saved before truncation"):
             again()
         assert fs.all_files() == before, "what did not fit is not left lying about either"
     fs.limit_space(size)

@@ -97,7 +97,7 @@ def test_a_strategy_that_fails_costs_no_append(tmp_path: Path, caplog: Any, monk
     fill(log, 200)
     check_dense(log)
     assert log.describe().index_entries > 41, "from then on as sparse-bytes"
-    assert caplog.text.count("the index-strategy 'failing' fails: ZeroDivisionError('a mistake')") == 1
+    assert caplog.text.count("index strategy 'failing' failed: ZeroDivisionError('a mistake')") == 1
     check_dense(reopen(log))
 
 
@@ -107,6 +107,6 @@ def test_a_strategy_that_cannot_begin(tmp_path: Path, monkeypatch: pytest.Monkey
             raise KeyError("no such setting")
 
     monkeypatch.setitem(INDEX_STRATEGIES._known, "broken", Broken())
-    with pytest.raises(InvalidConfig, match=r"'broken' fails: KeyError"):
+    with pytest.raises(InvalidConfig, match=r"'broken' failed: KeyError"):
         index_choice(config(index_strategy="broken"), 0)
     assert choice_of_log(config(index_strategy="broken"), 0)[0] == "sparse-bytes:256"

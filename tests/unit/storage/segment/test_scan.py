@@ -138,5 +138,5 @@ def test_scan_reads_what_the_simulated_disk_has() -> None:
     file = fs.open_append("/log")
     file.append([GOOD])
     assert [fields[BASE] for _, fields, _ in scan(file, 0, len(GOOD), 0, chunk=200)] == [0, 2, 6, 7, 107]
-    with pytest.raises(Damage, match="ends early"):
+    with pytest.raises(Damage, match="unexpected end of file"):
         list(scan(file, 0, len(GOOD) + 100, 0))

@@ -69,7 +69,7 @@ def test_a_file_that_is_gone_or_lacks_its_end(fs: SimFileSystem, log: Log) -> No
 def test_another_epoch_than_the_epoch_file_has(log: Log) -> None:
     log.leader_epochs.replace((EpochEntry(1, 0), EpochEntry(2, log.segments[1].base_offset)))
     assert log.verify_sealed(0, ignore)
-    with pytest.raises(CorruptLog, match="leader epoch 1, the epoch file has 2"):
+    with pytest.raises(CorruptLog, match="leader epoch 1, but the epoch file has 2"):
         log.verify_sealed(log.segments[1].base_offset, ignore)
 
 

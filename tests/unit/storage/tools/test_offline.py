@@ -69,7 +69,7 @@ def test_a_good_log_has_no_problems(log: Log) -> None:
 def test_verify_names_what_is_damaged(log: Log) -> None:
     path = damage(log, 1, 200)
     base = log.segments[1].base_offset
-    assert list(verify(FS, log.folder)) == [Problem("damage", path, 109, base + 1, "the checksum is wrong")]
+    assert list(verify(FS, log.folder)) == [Problem("damage", path, 109, base + 1, "checksum mismatch")]
     assert next(iter(verify(FS, path))).kind == "damage"
     with pytest.raises(Damage):
         list(iter_batches(FS, find_segments(FS, path)[0]))
