@@ -27,9 +27,9 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.temporary import temporary_folder
 from flyq.model.errors import ReadOnlyFolder, TopicExists, UsageError
 from flyq.model.names import check_topic_name
-from flyq.storage.datadir.directory_names import PARTITION_NAME, TEMPORARY_NAME
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
 from flyq.storage.datadir.quarantine import QUARANTINE
+from flyq.storage.files.directory_names import PARTITION_NAME, TEMPORARY_NAME
 
 HOST = "127.0.0.1"
 
