@@ -147,7 +147,7 @@ async def test_a_timeout_in_the_moment_when_a_send_is_done(client: Client) -> No
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"first")
         for waits in (True, False):
-            producer._breath_at = 0.0
+            producer._yield_at = 0.0
             with pytest.raises(TimeoutError) if waits else contextlib.nullcontext():
                 async with asyncio.timeout(None) as limit:
                     limit.reschedule(loop.time())

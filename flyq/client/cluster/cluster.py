@@ -204,7 +204,7 @@ class Cluster:
             if answers:
                 raise answers[-1] from None
             tried = [error.message for error in failed.errors]
-            message = "no broker answered; tried " + "; ".join(dict.fromkeys(tried))
+            message = "no broker responded; tried " + "; ".join(dict.fromkeys(tried))
             if self._is_replaced(failed.errors):
                 replaced = BrokerUnreachable(
                     "the cluster was replaced: " + "; ".join(dict.fromkeys(tried)),

@@ -139,7 +139,7 @@ class PositionResolver:
                 elif self._policy is None:
                     self.state.move(state, -1)
                     state.error = UnknownTopicId(
-                        f"{state.tp.topic} was deleted and made again; seek to an offset in the new topic"
+                        f"{state.tp.topic} was deleted and recreated; seek to an offset in the new topic"
                     )
                 else:
                     self.reset(state, Reset(AT_EARLIEST), f"{state.tp}: the topic was deleted and recreated")

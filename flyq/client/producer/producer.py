@@ -82,7 +82,7 @@ class Producer:
         self._closing = False
         self._end: asyncio.Task[None] | None = None
         self._yield = CooperativeYield()
-        self._breath_at = 0.0
+        self._yield_at = 0.0
 
     async def __aenter__(self) -> Producer:
         return self
@@ -226,9 +226,9 @@ class Producer:
                 rechecked = True
                 await self._recheck(topic)
         now = self._time()
-        if self._sender.due <= now or self._breath_at <= now:
+        if self._sender.due <= now or self._yield_at <= now:
             # calls that never wait would keep the loop from sending what they bring, and from everything else
-            self._breath_at = now + _YIELD_INTERVAL
+            self._yield_at = now + _YIELD_INTERVAL
             await self._yield.take()
         return delivery
 

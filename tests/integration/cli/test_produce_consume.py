@@ -120,7 +120,7 @@ def test_what_vanishes_under_a_reader_is_told_in_the_words_of_the_command(
     assert flyq("admin", "topics", "create", topic, "-p", 3).code == 0
     process.send_signal(signal.SIGCONT)
     _, err = process.communicate(timeout=60)
-    assert err.decode().endswith(f"{topic} was deleted and made again; run the command again\n")
+    assert err.decode().endswith(f"{topic} was deleted and recreated; run the command again\n")
 
 
 def test_several_topics_and_expressions(flyq: Flyq, topic: str) -> None:

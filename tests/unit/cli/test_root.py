@@ -210,7 +210,7 @@ def test_closed_standard_streams(redirection: str) -> None:
         check=False,
     )
     assert done.returncode == 5
-    assert (b"flyq: error: no broker answered" in done.stderr) == ("2>&-" not in redirection)
+    assert (b"flyq: error: no broker responded" in done.stderr) == ("2>&-" not in redirection)
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
