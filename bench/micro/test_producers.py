@@ -7,7 +7,7 @@ from pytest_benchmark.fixture import BenchmarkFixture
 
 from bench.micro.material import PLAIN, batch_of
 from flyq.records.header import BatchHeader, parse_header
-from flyq.storage.producers.sequence_check import judge
+from flyq.storage.producers.sequence_check import check_sequences
 from flyq.storage.producers.state import WINDOW, ProducerTable
 
 PRODUCERS = 1000
@@ -34,7 +34,7 @@ def test_the_next_batch(benchmark: BenchmarkFixture, table: ProducerTable) -> No
     template = header(0, WINDOW)
     requests = [[(0, template._replace(producer_id=producer))] for producer in range(PRODUCERS)]
     benchmark.extra_info["round"] = f"{PRODUCERS} batches of as many producers"
-    verdicts = benchmark(lambda: [judge(table, request, 0) for request in requests])
+    verdicts = benchmark(lambda: [check_sequences(table, request, 0) for request in requests])
     assert verdicts == [None] * PRODUCERS
 
 
@@ -42,5 +42,5 @@ def test_a_repeated_batch(benchmark: BenchmarkFixture, table: ProducerTable) -> 
     template = header(0, 1)
     requests = [[(0, template._replace(producer_id=producer))] for producer in range(PRODUCERS)]
     benchmark.extra_info["round"] = f"{PRODUCERS} batches of as many producers"
-    verdicts = benchmark(lambda: [judge(table, request, 0) for request in requests])
+    verdicts = benchmark(lambda: [check_sequences(table, request, 0) for request in requests])
     assert verdicts == [[PRODUCERS + producer] for producer in range(PRODUCERS)]

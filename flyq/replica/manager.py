@@ -44,12 +44,11 @@ from flyq.replica.opening import damage_of, log_open_report, why_offline
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import reconcile
 from flyq.storage.datadir.disk_reserve import DiskReserve
-from flyq.storage.datadir.open_report import OpenReport, Wanted
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
 from flyq.storage.log.log import Log
-from flyq.storage.manager import LogManager
+from flyq.storage.manager import LogManager, OpenReport, Wanted
 
 _log = logging.getLogger("flyq.replica")
 

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 
 from flyq.model.errors import FlyqError, PartitionOffline
 from flyq.model.ids import PartitionId
-from flyq.storage.datadir.open_report import OpenReport, Wanted
 from flyq.storage.log.log import Log
+from flyq.storage.manager import OpenReport, Wanted
 
 _log = logging.getLogger("flyq.replica")
 

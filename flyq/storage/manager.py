@@ -29,11 +29,10 @@ from flyq.storage.datadir.directory import (
     set_folder_aside,
     translated,
 )
-from flyq.storage.datadir.incarnation import BrokerLife
-from flyq.storage.datadir.inventory import open_manifest, own_identities, take_inventory
+from flyq.storage.datadir.incarnation import IncarnationTracker
+from flyq.storage.datadir.inventory import ForeignReport, open_manifest, own_identities, take_inventory
 from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.metadata_index import write_metadata_index
-from flyq.storage.datadir.open_report import OpenReport, Wanted
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
 from flyq.storage.files.directory_names import choose_names
 from flyq.storage.files.file_cache import FileCache
@@ -43,11 +42,14 @@ from flyq.storage.files.parallel import parallel_map
 from flyq.storage.log.accepted_loss import open_whole_part
 from flyq.storage.log.log import Log
 
+Wanted = Mapping[PartitionId, tuple[str, TopicConfig]]
+"""Partitions that metadata places on this broker: topic name and configuration."""
+
 
 class _Open(NamedTuple):
     lock: DirectoryLock
     manifest: Manifest
-    life: BrokerLife
+    life: IncarnationTracker
 
 
 class LogManager:
@@ -93,7 +95,7 @@ class LogManager:
         return self._data_dir
 
     @property
-    def life(self) -> BrokerLife:
+    def life(self) -> IncarnationTracker:
         """Incarnation and lossy set of this life."""
         return self._state().life
 
@@ -104,7 +106,7 @@ class LogManager:
 
     # -- start --------------------------------------------------------------------------------------------
 
-    def lock(self) -> BrokerLife:
+    def lock(self) -> IncarnationTracker:
         """Take the folder, check whose it is, judge the last life and begin a new one (B1, B3, B4).
 
         Raises `DataFolderLocked`, `ReadOnlyFolder`, `ForeignFolder`, `CorruptState`, `StorageFull`, `StorageFailed`.
@@ -118,7 +120,7 @@ class LogManager:
                     manifest = open_manifest(
                         self._fs, self._data_dir, self._cluster_id, self._broker_id, self._notes.append
                     )
-                    life = BrokerLife(self._fs, self._data_dir, tuple(manifest))
+                    life = IncarnationTracker(self._fs, self._data_dir, tuple(manifest))
                 with contextlib.suppress(OSError):  # `purge` retries and reports the error
                     purge_removed(self._fs, self._data_dir)
             except BaseException:
@@ -437,3 +439,18 @@ class LogManager:
         if self._open is None:
             raise PartitionOffline(f"data directory {self._data_dir} is not open")
         return self._open
+
+
+class OpenReport(msgspec.Struct):
+    """What `open_logs` found. `logs` are open. `damaged` ones lie untouched in their folders (S4: `set_aside` when
+    the cluster allows it). `missing`: owned according to the manifest, but the folder is gone (B1: damage, never a new
+    empty log). `absent`: wanted and never created here: call `create`. `unwanted`: folders of this cluster that are
+    not wanted: call `remove` once metadata is known to be current (B1). `notes` are for an operator."""
+
+    logs: dict[PartitionId, Log] = msgspec.field(default_factory=dict)
+    damaged: dict[PartitionId, EngineError] = msgspec.field(default_factory=dict)
+    missing: list[PartitionId] = msgspec.field(default_factory=list)
+    absent: list[PartitionId] = msgspec.field(default_factory=list)
+    unwanted: list[PartitionIdentity] = msgspec.field(default_factory=list)
+    foreign: list[ForeignReport] = msgspec.field(default_factory=list)
+    notes: list[str] = msgspec.field(default_factory=list)

@@ -273,7 +273,7 @@ class StorageSim(CrashingLog):
         epoch = max(0, epoch + self.rng.choice((0, 0, 0, 0, 1, -1)))
         header = BatchHeader(0, 61, 0, 3, 0, 0, count - 1, 0, 0, pid, epoch, first, count)
         try:
-            judged = self.log.judge([(0, header)])
+            judged = self.log.check_sequences([(0, header)])
             found: int | str = -1 if judged is None else judged[0]
         except EngineError as error:
             found = type(error).__name__

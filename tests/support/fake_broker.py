@@ -27,7 +27,7 @@ from flyq.protocol.codec import decode_message, encode_error, encode_message
 from flyq.protocol.frame import Kind, pack_frame
 from flyq.records.header import BatchHeader, iter_headers, stamp
 from flyq.records.reader import read_records
-from flyq.storage.producers.sequence_check import NEW, judge
+from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import ProducerTable
 
 HANG = "hang"
@@ -97,7 +97,7 @@ class FakeLog:
     def append(self, data: bytes) -> list[int]:
         """Take batches, those that have numbers once (P3); returns the offset of each. Raises what P3 says."""
         found = list(iter_headers(data))
-        places = judge(self.producers, found, 0) or [NEW] * len(found)
+        places = check_sequences(self.producers, found, 0) or [NEW] * len(found)
         for i, (at, header) in enumerate(found):
             if places[i] != NEW:
                 continue

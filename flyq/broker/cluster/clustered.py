@@ -26,8 +26,8 @@ from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.peers.calls import Method
-from flyq.storage.datadir.incarnation import BrokerLife
-from flyq.storage.datadir.open_report import OpenReport
+from flyq.storage.datadir.incarnation import IncarnationTracker
+from flyq.storage.manager import OpenReport
 
 _log = logging.getLogger("flyq.broker")
 
@@ -138,7 +138,7 @@ class ClusterControlPlane(ControlPlane):
         await self._membership.answered(ANSWER_SECONDS)  # or its first requests would find no lease
         return self._lease
 
-    def _live(self, life: BrokerLife) -> None:
+    def _live(self, life: IncarnationTracker) -> None:
         """This life has this number (B1, RF19)."""
         self._node.set_incarnation(life.incarnation)
         self._lease = Lease(life.incarnation)

@@ -27,8 +27,7 @@ from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translated
-from flyq.storage.datadir.open_report import OpenReport
-from flyq.storage.manager import LogManager
+from flyq.storage.manager import LogManager, OpenReport
 
 
 class Bounded(Protocol):

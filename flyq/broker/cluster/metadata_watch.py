@@ -15,7 +15,7 @@ from flyq.metadata.image.records import Record
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.model.errors import FlyqError
 from flyq.raft.interfaces import Consensus, NodeMustEnd
-from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.version import __version__
 
 
@@ -47,7 +47,7 @@ class MetadataWatch:
         self._on_fatal = on_fatal
         self._on_incarnation = on_incarnation
         self._started = False
-        self._life: BrokerLife | None = None
+        self._life: IncarnationTracker | None = None
         self._follower: Follower | None = None
         self._told: list[Told] = []
         consensus.subscribe(self._applied, self._restored)
@@ -68,7 +68,7 @@ class MetadataWatch:
         """Tell it of every change from now on, behind the follower."""
         self._told.append(told)
 
-    def registered(self, life: BrokerLife) -> None:
+    def registered(self, life: IncarnationTracker) -> None:
         """This life is registered: whoever registers as this broker later takes its place."""
         self._life = life
 

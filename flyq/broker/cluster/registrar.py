@@ -15,9 +15,8 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, MetadataConflict, OutcomeUnknown, StorageFull
 from flyq.raft.interfaces import Applied
 from flyq.replica.liveness.registration import Registration, Stage
-from flyq.storage.datadir.incarnation import BrokerLife
-from flyq.storage.datadir.open_report import OpenReport
-from flyq.storage.manager import LogManager
+from flyq.storage.datadir.incarnation import IncarnationTracker
+from flyq.storage.manager import LogManager, OpenReport
 
 _log = logging.getLogger("flyq.broker")
 
@@ -40,7 +39,7 @@ class BrokerRegistrar:
         propose: Callable[[bytes], Awaitable[Applied]],
         *,
         make_room: Callable[[], bool] = lambda: False,
-        on_raised: Callable[[BrokerLife], None] = lambda life: None,
+        on_raised: Callable[[IncarnationTracker], None] = lambda life: None,
         patient: bool = True,
     ) -> None:
         self.reason = "registration has not started"

@@ -14,7 +14,7 @@ from flyq.records.compression import codec_name
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
 from flyq.secondary.offline import FoundFile
-from flyq.storage.tools.offline import FolderStat, FoundBatch, SegmentStat
+from flyq.storage.tools.offline import DirectoryStat, FoundBatch, SegmentStat
 
 BATCH_COLUMNS = (
     ("OFFSETS", 21), ("RECORDS", 8), ("BYTES", 9), ("CODEC", 6), ("EPOCH", 5), ("POSITION", 10), ("TIMESTAMP", 24),
@@ -108,7 +108,7 @@ SECONDARY_COLUMNS = (
 )
 
 
-def stat_document(folder: str, stat: FolderStat, secondary: Sequence[FoundFile]) -> dict[str, Any]:
+def stat_document(folder: str, stat: DirectoryStat, secondary: Sequence[FoundFile]) -> dict[str, Any]:
     """A partition's folder."""
     return {
         "folder": folder,

@@ -112,7 +112,7 @@ class Produce:
         answer waits as for the first time, in this leader epoch (L6)."""
         log = self._store.log
         try:
-            verdicts = log.judge(queued.batches, self._shared.may_evict_producers)
+            verdicts = log.check_sequences(queued.batches, self._shared.may_evict_producers)
             known = None if verdicts is None else repeated(queued.batches, verdicts)
             if known is not None and not known.fresh:
                 self._wait(queued, known.end, *known.places(NONE))

@@ -285,7 +285,7 @@ class Compactor:
 
 def _outlook(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:
     try:
-        return log.compaction_outlook(now_ms)
+        return log.compaction_backlog(now_ms)
     except FlyqError as error:
         return error
 

@@ -38,7 +38,7 @@ class Incarnation(msgspec.Struct, frozen=True):
     tried: tuple[tuple[int, bytes], ...] = ()
 
 
-class BrokerLife:
+class IncarnationTracker:
     """The running life. Methods raise `OSError`; not thread-safe, the manager serialises."""
 
     def __init__(

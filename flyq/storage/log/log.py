@@ -73,7 +73,7 @@ from flyq.storage.log.reader import READ_ATTEMPTS, LogReader, SegmentChanged
 from flyq.storage.log.recovery import Recovered, Recovery
 from flyq.storage.log.segments import LogSegments, OffsetRange, drop_files, finish_reset
 from flyq.storage.log.status import LogStatus
-from flyq.storage.producers.sequence_check import judge, limit_problem
+from flyq.storage.producers.sequence_check import check_sequences, limit_problem
 from flyq.storage.producers.snapshot import (
     RESET_FILE,
     Rows,
@@ -501,9 +501,9 @@ class Log:
             self._fs, snapshot_path(self.folder, self._range.end), self._range.end, self.producers.rows(self._now_ms())
         )
 
-    def judge(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
-        """P3, to be called right before `append` by a leader: None = append them all; see `sequence_check.judge`."""
-        return judge(self.producers, batches, self._now_ms(), may_evict)
+    def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
+        """Validate sequences just before a leader appends (P3). None means that all batches are new."""
+        return check_sequences(self.producers, batches, self._now_ms(), may_evict)
 
     def producer_limit_problem(self, may_evict: bool) -> str:
         """See `sequence_check.limit_problem`."""
@@ -987,7 +987,7 @@ class Log:
         since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
         return CompactionView(found, self.compacted_to, since, due)
 
-    def compaction_outlook(self, now_ms: int) -> CompactionBacklog:
+    def compaction_backlog(self, now_ms: int) -> CompactionBacklog:
         """Worker: what a pass could do now, and what it must leave. Raises `InvalidConfig`, and as the view."""
         segments = self.segments
         return backlog_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)

@@ -27,7 +27,7 @@ _RETRY_MS = 120_000
 """The default delivery timeout: a producer that wrote more recently may still be retrying."""
 
 
-def judge(
+def check_sequences(
     table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int, may_evict: bool = False
 ) -> list[int] | None:
     """None: append all batches. Else, for each, the base offset of the copy that is in the log already, or `NEW`.

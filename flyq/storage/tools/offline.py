@@ -90,7 +90,7 @@ class SegmentStat(msgspec.Struct, frozen=True):
     index: IndexStat
 
 
-class FolderStat(msgspec.Struct, frozen=True):
+class DirectoryStat(msgspec.Struct, frozen=True):
     """A partition's folder; `identity` and `state` are None where their file is missing or damaged."""
 
     identity: PartitionIdentity | None
@@ -136,7 +136,7 @@ def iter_records(batch: FoundBatch) -> list[StoredRecord]:
 # -- statistics -------------------------------------------------------------------------------------------------
 
 
-def stat(fs: FileSystem, path: str) -> FolderStat:
+def stat(fs: FileSystem, path: str) -> DirectoryStat:
     """Numbers of a folder or log file, up to the first damage of each segment. Raises as `find_segments`."""
     segments = find_segments(fs, path)
     folder = segments[0].path.rpartition("/")[0]
@@ -146,7 +146,7 @@ def stat(fs: FileSystem, path: str) -> FolderStat:
         identity = None
     epochs = load_epochs(fs, folder)
     entries = tuple((e.epoch, e.start) for e in epochs.entries) if epochs is not None else ()
-    return FolderStat(
+    return DirectoryStat(
         identity, load_state(fs, folder), entries, tuple(stat_segment(fs, segment) for segment in segments)
     )
 

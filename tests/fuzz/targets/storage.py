@@ -12,7 +12,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.records.header import iter_headers, stamp
 from flyq.storage.datadir import checkpoint, directory, manifest, scrub_times
-from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import Marker
 from flyq.storage.files import identity
 from flyq.storage.files.checked_file import decode_checked, encode_checked
@@ -186,5 +186,9 @@ TARGETS = (
         lambda fs: Marker(fs, "d", "lossy", [_ONE]).add([_ONE]),
         lambda fs: Marker(fs, "d", "lossy", []).add([_ONE]),
     ),
-    _small("incarnation", lambda fs: BrokerLife(fs, "d", [_ONE]).registered(), lambda fs: BrokerLife(fs, "d", [])),
+    _small(
+        "incarnation",
+        lambda fs: IncarnationTracker(fs, "d", [_ONE]).registered(),
+        lambda fs: IncarnationTracker(fs, "d", []),
+    ),
 )

@@ -30,7 +30,7 @@ from flyq.replica.core.produce import Produce
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.store import Store
-from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.manager import LogManager
 from tests.sim.replication import node, producer_mutants
@@ -493,13 +493,13 @@ def b1_damage_is_not_told() -> Patches:
 @mutant
 def b1_boot_is_not_looked_at() -> Patches:
     """B3: every crash is taken for one of the process."""
-    init = BrokerLife.__init__
+    init = IncarnationTracker.__init__
 
-    def same(self: BrokerLife, fs: Any, data_dir: str, owned: Any, *more: Any) -> None:
+    def same(self: IncarnationTracker, fs: Any, data_dir: str, owned: Any, *more: Any) -> None:
         with patch.object(type(fs), "boot_identity", lambda self, path: "one"):
             init(self, fs, data_dir, owned, *more)
 
-    yield BrokerLife, "__init__", same
+    yield IncarnationTracker, "__init__", same
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from flyq.storage.log import recovery
 from flyq.storage.log.log import Log
 from flyq.storage.producers import state as producer_state
 from flyq.storage.producers.evictions import EvictedProducers
-from flyq.storage.producers.sequence_check import judge
+from flyq.storage.producers.sequence_check import check_sequences
 from flyq.storage.producers.state import ProducerState, ProducerTable, SeenBatch
 from tests.sim.replication.switched import Patches, mutant
 
@@ -115,7 +115,7 @@ def _taken(*errors: type[FlyqError]) -> Any:
 
     def lenient(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
         try:
-            return judge(table, batches, now_ms, may_evict)
+            return check_sequences(table, batches, now_ms, may_evict)
         except errors:
             return None
 
@@ -127,28 +127,28 @@ def p3_copies_are_appended() -> Patches:
     """P3: what is in the window is appended again."""
 
     def again(table: Any, batches: Any, now_ms: int, may_evict: bool) -> None:
-        judge(table, batches, now_ms, may_evict)
+        check_sequences(table, batches, now_ms, may_evict)
 
-    yield log_module, "judge", again
+    yield log_module, "check_sequences", again
 
 
 @mutant
 def p3_gaps_are_taken() -> Patches:
     """P3: a batch is appended though one before it is missing."""
-    yield log_module, "judge", _taken(OutOfOrderSequence)
+    yield log_module, "check_sequences", _taken(OutOfOrderSequence)
 
 
 @mutant
 def p3_old_epochs_are_taken() -> Patches:
     """P3: a producer that was fenced goes on."""
-    yield log_module, "judge", _taken(FencedProducer)
+    yield log_module, "check_sequences", _taken(FencedProducer)
 
 
 @mutant
 def p3_unknown_producers_are_taken() -> Patches:
     """P3: a producer of which nothing is known may begin anywhere. With all else in order nobody notices but who was
     forgotten (P4)."""
-    yield log_module, "judge", _taken(UnknownProducer)
+    yield log_module, "check_sequences", _taken(UnknownProducer)
 
 
 @mutant
@@ -217,9 +217,9 @@ def p4_sequences_end() -> Patches:
                 and header.base_sequence + header.last_offset_delta > producer_state.SEQUENCE_MASK
             ):
                 raise OutOfOrderSequence
-        return judge(table, batches, now_ms, may_evict)
+        return check_sequences(table, batches, now_ms, may_evict)
 
-    yield log_module, "judge", stuck
+    yield log_module, "check_sequences", stuck
 
 
 @mutant
@@ -252,6 +252,6 @@ def p3_evicted_producers_are_accepted() -> Patches:
         header = batches[0][1]
         if header.base_sequence == 0 and table.live(header.producer_id, now_ms) is None:
             return None
-        return judge(table, batches, now_ms, may_evict)
+        return check_sequences(table, batches, now_ms, may_evict)
 
-    yield log_module, "judge", accept
+    yield log_module, "check_sequences", accept

@@ -28,11 +28,10 @@ from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
 from flyq.records.reader import read_records
-from flyq.storage.datadir.open_report import OpenReport
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.log.log import Log
-from flyq.storage.manager import LogManager
+from flyq.storage.manager import LogManager, OpenReport
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 CONFIG = TopicConfig()

@@ -22,7 +22,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
 from flyq.raft.interfaces import Consensus, NodeMustEnd
-from flyq.storage.datadir.incarnation import BrokerLife
+from flyq.storage.datadir.incarnation import IncarnationTracker
 
 
 class World:
@@ -67,8 +67,8 @@ def register(broker: int, incarnation: int) -> RegisterBroker:
     return RegisterBroker(broker, incarnation, nonce, {"client": BrokerEndpoint("h", 1)}, tried=[(incarnation, nonce)])
 
 
-def life(incarnation: int) -> BrokerLife:
-    return cast(BrokerLife, SimpleNamespace(incarnation=incarnation))
+def life(incarnation: int) -> IncarnationTracker:
+    return cast(IncarnationTracker, SimpleNamespace(incarnation=incarnation))
 
 
 def test_a_follower_hears_every_change_from_when_it_follows() -> None:

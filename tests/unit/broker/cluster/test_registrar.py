@@ -24,9 +24,8 @@ from flyq.model.errors import (
 from flyq.model.ids import PartitionId
 from flyq.raft.interfaces import Applied
 from flyq.replica.liveness import registration
-from flyq.storage.datadir.open_report import OpenReport
 from flyq.storage.files.file_cache import FileCache
-from flyq.storage.manager import LogManager
+from flyq.storage.manager import LogManager, OpenReport
 from tests.support.sim_filesystem import SimFileSystem
 
 ENDPOINTS = {"client": BrokerEndpoint("h", 1)}

@@ -33,7 +33,7 @@ from flyq.model.errors import (
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
-from flyq.storage.producers.sequence_check import NEW, judge
+from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import ProducerTable
 
 Numbers = tuple[int, int, int]
@@ -280,7 +280,7 @@ class Broker:
 
     def produce(self, data: bytes) -> list[int]:
         found = check_produced(data)
-        places = judge(self.table, found, 0) or [NEW] * len(found)
+        places = check_sequences(self.table, found, 0) or [NEW] * len(found)
         for i, (at, header) in enumerate(found):
             if places[i] == NEW:
                 places[i] = len(self.batches)

@@ -7,15 +7,15 @@ import errno
 import pytest
 
 from flyq.model.ids import PartitionId
-from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE, BrokerLife
+from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE, IncarnationTracker
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 A, B = PartitionId(5, 0), PartitionId(5, 1)
 NOBODY: frozenset[PartitionId] = frozenset()
 
 
-def begin(fs: SimFileSystem) -> BrokerLife:
-    return BrokerLife(fs, "/d", owned=(A, B))
+def begin(fs: SimFileSystem) -> IncarnationTracker:
+    return IncarnationTracker(fs, "/d", owned=(A, B))
 
 
 def folder(seed: int = 0) -> SimFileSystem:

@@ -13,7 +13,7 @@ from flyq.model.limits import MAX_PRODUCERS_PER_PARTITION, PRODUCER_EXPIRY_MS
 from flyq.records.builder import encode_batch
 from flyq.records.header import iter_headers, stamp_producer
 from flyq.storage.producers.evictions import PAGE_IDS, EvictedProducers
-from flyq.storage.producers.sequence_check import judge, limit_problem
+from flyq.storage.producers.sequence_check import check_sequences, limit_problem
 from flyq.storage.producers.snapshot import decode_snapshot, encode_snapshot
 from flyq.storage.producers.state import ProducerTable
 from tests.unit.storage.log_helpers import NOW, config, new_log, put, reopen
@@ -24,7 +24,7 @@ IDS = [0, 1, PAGE_IDS - 1, PAGE_IDS, 7 << 38 | 2, 2**63 - 1]
 
 def send(table: ProducerTable, producer_id: int, sequence: int = 0, now_ms: int = 0) -> bool:
     """Offer a batch as a leader does, and return whether it was appended."""
-    if judge(table, [(0, header(producer_id, sequence))], now_ms, may_evict=True) is not None:
+    if check_sequences(table, [(0, header(producer_id, sequence))], now_ms, may_evict=True) is not None:
         return False
     table.appended(producer_id, 0, sequence, 0, 0, now_ms)
     return True
@@ -97,9 +97,9 @@ def test_an_eviction_survives(tmp_path: Path, event: str) -> None:
     else:
         log = reopen(log, clean=event == "stop")
     with pytest.raises(FencedProducer, match="evicted"):
-        log.judge([(0, header(0, 0))], may_evict=True)
-    assert log.judge([(0, header(2, 0))], may_evict=True) == [2]
-    assert log.judge([(0, header(last + 1, 0))], may_evict=True) is None
+        log.check_sequences([(0, header(0, 0))], may_evict=True)
+    assert log.check_sequences([(0, header(2, 0))], may_evict=True) == [2]
+    assert log.check_sequences([(0, header(last + 1, 0))], may_evict=True) is None
 
 
 def test_compaction_keeps_the_batch_headers_of_evicted_producers(tmp_path: Path) -> None:

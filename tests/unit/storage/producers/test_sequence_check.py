@@ -14,7 +14,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import PRODUCER_EXPIRY_MS
 from flyq.records.header import BatchHeader
-from flyq.storage.producers.sequence_check import NEW, judge
+from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import SEQUENCES, ProducerTable
 
 
@@ -23,7 +23,7 @@ def header(pid: int, first: int, count: int = 1, epoch: int = 0) -> BatchHeader:
 
 
 def ask(table: ProducerTable, *headers: BatchHeader, now_ms: int = 0) -> list[int] | None:
-    return judge(table, list(enumerate(headers)), now_ms)
+    return check_sequences(table, list(enumerate(headers)), now_ms)
 
 
 @pytest.fixture
