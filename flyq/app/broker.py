@@ -24,7 +24,7 @@ from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError
-from flyq.protocol.messages.broker import CertificateInfo
+from flyq.model.messages.broker import CertificateInfo
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.maintenance.indexer import IndexerSettings

@@ -15,8 +15,8 @@ from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MIB
+from flyq.model.messages.broker import CertificateInfo
 from flyq.net.peer.tls import Address, TlsTransport
-from flyq.protocol.messages.broker import CertificateInfo
 from flyq.replica.peers.network import PeerNetwork
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, verify_handshake

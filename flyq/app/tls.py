@@ -20,7 +20,7 @@ from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError
-from flyq.protocol.messages.broker import CertificateInfo
+from flyq.model.messages.broker import CertificateInfo
 from flyq.security.tls.port_tls import PortFiles, PortTls, load_port_tls
 
 _log = logging.getLogger("flyq.broker")

@@ -1,9 +1,9 @@
-"""A broker's life: what starts and stops, and in which order (B1, B4, S3).
+"""The order in which a broker starts and stops (B1, B4, S3).
 
-Start: lock the data folder, load the metadata (Raft), recover the logs, register this life, then judge the folders
-and serve. Until then every request is answered `NotReady`. Stop: others lead what this broker led, no new connections,
-requests under way finish, metadata stops, logs are flushed, the clean-shutdown file is the last thing written. A failed
-disk ends the broker with its reason; nothing is retried, and the stop counts as a crash.
+Startup locks the data directory, loads the metadata, recovers the logs, registers this incarnation and validates the
+partition directories. Until then every request fails with `NotReady`. Shutdown transfers leadership, refuses new
+connections, completes requests in flight, stops the metadata, flushes the logs, and writes the clean-shutdown file
+last. A disk failure stops the broker without retries and counts as a crash.
 
 A standalone broker and a cluster member differ only in their `ControlPlane`.
 """
@@ -115,7 +115,7 @@ class BrokerCore:
 
     def _unavailable(self) -> FlyqError:
         if self._services is not None and self.failure is not None:
-            return BrokerShuttingDown(f"the broker stops: {self.failure.message}")
+            return BrokerShuttingDown(f"the broker is stopping: {self.failure.message}")
         why = self._control_plane.not_ready() if self._control_plane is not None else ()
         return NotReady(f"the broker is starting: {(*why, 'its logs are being recovered')[0]}; retry shortly")
 
@@ -129,7 +129,7 @@ class BrokerCore:
         """Take the data folder. Raises `DataFolderLocked`, `ForeignFolder`, `ReadOnlyFolder`, `CorruptState`,
         `StorageFull`, `StorageFailed`, `ConfigError`."""
         data_dir = self._settings.data_dir
-        with translated(f"opening data folder {data_dir}", data_dir):  # before locking, which writes
+        with translated(f"opening data directory {data_dir}", data_dir):  # before locking, which writes
             await asyncio.to_thread(check_mode, self._fs, data_dir, standalone=self._cluster is None)
         self.cluster_id, self._logs = await asyncio.to_thread(
             lock_with_room, self._fs, self._clock, self._settings, self._room

@@ -1,4 +1,4 @@
-"""What guards a broker beside its rules: logins, quotas, the audit log, processes for foreign validators."""
+"""Owns a broker's authentication state, quota accounts, audit log and validator processes."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class SecurityServices:
     def _login(self, outcome: str, remote: str, name: str) -> None:
         """See `Logins`."""
         if outcome == "metrics":
-            self.audit(Event(DENIED, name, remote, "metrics", "they are for who may describe the cluster"))
+            self.audit(Event(DENIED, name, remote, "metrics", "metrics require the describe permission on the cluster"))
             return
         if outcome in ("ok", "refused", "paused"):
             self._metrics.login(outcome, remote, name)

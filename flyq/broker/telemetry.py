@@ -1,4 +1,4 @@
-"""The broker's own counters, by name and label, with the look-ups that the hot path would repeat kept as cells."""
+"""The broker's counters. Labelled cells are cached so that the hot path avoids lookups."""
 
 from __future__ import annotations
 

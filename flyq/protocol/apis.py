@@ -1,4 +1,4 @@
-"""The one table of APIs: number, name, versions, messages. A number is never given to another API."""
+"""The key, name, versions and messages of each native API. A key is never reused."""
 
 from __future__ import annotations
 
@@ -97,10 +97,10 @@ def find_api(key: int, version: int) -> Api:
     """The API of a request. Raises `UnknownApi`, `UnsupportedVersion`."""
     api = APIS.get(key)
     if api is None:
-        raise UnknownApi(f"api {key} is not known; known are {', '.join(f'{a.key} {a.name}' for a in APIS.values())}")
+        raise UnknownApi(f"unknown API key {key}; supported: {', '.join(f'{a.key} {a.name}' for a in APIS.values())}")
     if not api.min_version <= version <= api.max_version:
         raise UnsupportedVersion(
-            f"{api.name} version {version} is not spoken here; versions {api.min_version} to {api.max_version} are",
+            f"{api.name} version {version} is not supported; use versions {api.min_version} to {api.max_version}",
             {"api": key, "min_version": api.min_version, "max_version": api.max_version},
         )
     return api

@@ -1,4 +1,4 @@
-"""Messages to strict CBOR and back; errors to error frames and back."""
+"""Encodes and decodes messages and errors as strict CBOR."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def decode_answer(kind: type[M], data: Buffer) -> tuple[M, int]:
     except MalformedCbor as error:
         raise InvalidRequest(f"the metadata is not valid: {error.message}") from None
     except msgspec.ValidationError as error:
-        raise InvalidRequest(f"the metadata does not fit {kind.__name__}: {error}") from None
+        raise InvalidRequest(f"the metadata is not a valid {kind.__name__}: {error}") from None
 
 
 def error_message(error: FlyqError) -> ErrorResponse:

@@ -1,4 +1,4 @@
-"""A request and its reply as handlers see them, free of sockets."""
+"""A decoded native request and the interface of its handler."""
 
 from __future__ import annotations
 

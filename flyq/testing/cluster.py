@@ -19,7 +19,7 @@ from flyq.model.errors import FlyqError, NotAvailable
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.cluster import PartitionDescription
+    from flyq.model.messages.cluster import PartitionDescription
 
 T = TypeVar("T")
 

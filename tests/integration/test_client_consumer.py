@@ -18,8 +18,8 @@ from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.records import OffsetAndTimestamp
 from flyq.model import errors as e
 from flyq.model.messages import core as m
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import codec_number
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc

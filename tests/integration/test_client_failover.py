@@ -21,8 +21,8 @@ from flyq.client.producer.batch import Delivery
 from flyq.model import errors as e
 from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
+from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events
 from tests.support.fake_cluster import FakeCluster, is_unknown
 from tests.support.seed import FIRST

@@ -113,7 +113,7 @@ async def test_rules_are_enforced_for_everybody(door: Door) -> None:
             ]
         )
         answer = await admin.check_access(SHOP, Operation.WRITE, ResourceKind.TOPIC, "orders")
-        assert (answer.allowed, answer.reason) == (True, "a rule says: allow User:shop write on topic ord*")
+        assert (answer.allowed, answer.reason) == (True, "matched ACL: allow User:shop write on topic ord*")
         async with client.producer() as producer:
             await producer.send_and_wait("secrets", b"plan")
         async with door.connect(SHOP) as shop:
@@ -143,7 +143,7 @@ async def test_a_stranger_gets_nothing_once_rules_are_enforced(door: Door) -> No
         await client.admin.create_user("admin")
         await client.admin.alter_acls([EVERYTHING])
         await client.admin.enforce_acls(True)
-        with pytest.raises(e.NotAuthorized, match="log in first"):
+        with pytest.raises(e.NotAuthorized, match="authentication required"):
             async with door.connect(ANONYMOUS) as stranger:
                 await stranger.admin.list_topics()
 
@@ -151,7 +151,7 @@ async def test_a_stranger_gets_nothing_once_rules_are_enforced(door: Door) -> No
 async def test_who_could_not_undo_it_does_not_switch_it_on(door: Door) -> None:
     async with door.connect(ANONYMOUS) as client:
         await client.admin.alter_acls([EVERYTHING])
-        with pytest.raises(e.NotAuthorized, match="log in as a user"):
+        with pytest.raises(e.NotAuthorized, match="authenticate as a user"):
             await client.admin.enforce_acls(True)
         await client.admin.create_topics(["orders"])
 
@@ -167,14 +167,14 @@ async def test_quotas(door: Door) -> None:
         }
         with pytest.raises(e.InvalidRequest, match="did you mean 'connections'"):
             await admin.alter_quota("User:*", {"conections": 9})
-        with pytest.raises(e.InvalidRequest, match="no address"):
+        with pytest.raises(e.InvalidRequest, match="not an IP address"):
             await admin.alter_quota("address:here", {"connections": 9})
         assert await admin.alter_quota("User:*", remove=["connections"]) == {}
 
 
 async def test_a_rule_about_what_nothing_asks_for_is_refused(door: Door) -> None:
     async with door.connect(ANONYMOUS) as client:
-        with pytest.raises(e.InvalidRequest, match="nothing asks for read on cluster"):
+        with pytest.raises(e.InvalidRequest, match="read does not apply to cluster"):
             await client.admin.alter_acls([Acl(SHOP, Operation.READ, ResourceKind.CLUSTER, "cluster")])
 
 

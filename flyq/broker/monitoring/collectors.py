@@ -1,4 +1,4 @@
-"""Numbers of a broker that exist anyway, told when the metrics are read: connections, cluster, consensus, disk."""
+"""Connection, cluster, Raft and disk metrics, collected on each scrape."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What this broker tells of itself (34): its process, disk, clock, certificates, and why it needs attention."""
+"""Describes this broker's process, disk, clock, certificates and health."""
 
 from __future__ import annotations
 

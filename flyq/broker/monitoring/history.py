@@ -1,6 +1,4 @@
-"""A broker's short memory for the dashboard: numbers of the last minutes, what happened, and how groups' lag went.
-All of it is bounded and gone with the process; whoever wants more has a metrics server.
-"""
+"""Recent metrics, events and consumer lag for the dashboard. The history is bounded and kept in memory only."""
 
 from __future__ import annotations
 

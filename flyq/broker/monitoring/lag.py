@@ -1,7 +1,7 @@
-"""How far groups are behind in the partitions that this broker leads: records, and seconds since the next record to
-read was written. Computed when somebody asks for the metrics: every broker has all committed offsets in its metadata,
-and a leader has the watermarks and the records, so nobody has to be asked. Beside it, the groups that this broker
-coordinates.
+"""Consumer lag in the partitions that this broker leads, and metrics of the groups that it coordinates.
+
+Lag is in records and in seconds since the next unread record was written. It is computed locally on each scrape: every
+broker has all committed offsets, and the leader has the watermarks and records.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Everything that a broker's metrics are read from, put together."""
+"""Registers the sources of a broker's metrics."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""What must be watched while a broker runs: the lag of the event loop, pauses of the garbage collector, the free space
-of the disk, answers that nobody reads; and the process itself when somebody reads the metrics.
-"""
+"""Monitors event loop lag, garbage collection pauses, free disk space, slow clients and process resources."""
 
 from __future__ import annotations
 
@@ -78,7 +76,7 @@ class Observation:
         try:
             usage = self._room.look()
         except OSError as error:
-            _log.warning("the free space of the data folder cannot be read: %s", error)
+            _log.warning("cannot read the free space of the data directory: %s", error)
             return
         self.disk = usage.free, usage.total
 

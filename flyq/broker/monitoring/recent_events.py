@@ -1,6 +1,4 @@
-"""What happened on a broker lately, in sentences for people: who changed what, leaders that moved, topics that came and
-went, brokers that were lost, requests that took long. In memory, the newest few hundred of each kind.
-"""
+"""Recent administrative changes, leader, topic and broker events, and slow requests, kept in memory."""
 
 from __future__ import annotations
 
@@ -71,7 +69,7 @@ class RecentEvents:
             self._slow[api.key] = _Slow(self._kinds[SLOW][-1], 1, seconds)
             return
         last = self._slow[api.key] = _Slow(last.event, last.times + 1, max(last.seconds, seconds))
-        last.event.text = f"{last.times} requests {api.name} took up to {last.seconds:.1f} s"
+        last.event.text = f"{last.times} {api.name} requests took up to {last.seconds:.1f} s"
 
     def log_starts(self, now: dict[tuple[str, int], int]) -> None:
         """First offsets of what is led here, by topic and partition, once in a while: where they have risen, retention
@@ -80,10 +78,12 @@ class RecentEvents:
         self._starts = now
         if len(risen) == 1:
             [(topic, partition, start)] = risen
-            self.add(DELETIONS, f"old records of {topic}-{partition} are gone: it begins at {start:,} now", topic=topic)
+            self.add(
+                DELETIONS, f"old records of {topic}-{partition} were deleted: the log starts at {start:,}", topic=topic
+            )
         elif risen:
             names = _some([f"{topic}-{partition}" for topic, partition, _ in risen])
-            self.add(DELETIONS, f"old records are gone: {names}", topic=_only({topic for topic, *_ in risen}))
+            self.add(DELETIONS, f"old records were deleted: {names}", topic=_only({topic for topic, *_ in risen}))
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         """See `metadata_watch.Told`. What a snapshot brings at once happened some time ago: only the result is told."""
@@ -106,7 +106,7 @@ def told(before: MetadataImage, after: MetadataImage, delta: Delta) -> Iterator[
         yield TOPICS, f"created: {_some(sorted(names))}", _only(names)
     grown = {placed.topic.name for placed in delta.appeared} - names
     if grown:
-        yield TOPICS, f"got more partitions: {_some(sorted(grown))}", _only(grown)
+        yield TOPICS, f"partitions added: {_some(sorted(grown))}", _only(grown)
     gone = {placed.topic.name for placed in delta.vanished}
     if gone:
         yield TOPICS, f"deleted: {_some(sorted(gone))}", ""
@@ -122,7 +122,7 @@ def _of_broker(before: BrokerState | None, after: BrokerState | None) -> str:
     if after.incarnation != before.incarnation:
         return "started"
     if after.fenced != before.fenced:
-        return "is not heard any more: it is fenced and leads nothing" if after.fenced else "is heard again"
+        return "is fenced and leads no partitions" if after.fenced else "is no longer fenced"
     return ""
 
 
@@ -130,14 +130,14 @@ def _of_leaders(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
     if len(moves) <= _NAMED:
         for topic, old, new in moves:
             came = f"is led by broker {new.leader} now" if new.leader is not None else "has no leader"
-            was = f", before by broker {old.leader}" if old.leader is not None else ""
+            was = f", previously by broker {old.leader}" if old.leader is not None else ""
             yield LEADERS, f"{topic.name}-{new.partition} {came}{was if new.leader is not None else ''}", topic.name
         return
     counts = Counter((move.before.leader, move.after.leader) for move in moves)
     ways = ", ".join(
         f"{_broker(old)} to {_broker(new)}: {count}" for (old, new), count in sorted(counts.items(), key=str)
     )
-    yield LEADERS, f"{len(moves)} partitions have another leader ({ways})", _only({m.topic.name for m in moves})
+    yield LEADERS, f"{len(moves)} partitions changed leader ({ways})", _only({m.topic.name for m in moves})
 
 
 def _of_replicas(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:

@@ -1,8 +1,7 @@
-"""Who holds the memory for answers and does not read: closed when others need it.
+"""Closes stalled connections when buffered responses exceed the memory budget.
 
-A peer may leave its answers unread for a minute as long as there is room. When the answers of all connections
-together are over their budget, those that have taken nothing for two seconds go, the largest first, until half of the
-budget is free.
+Within the budget, a client may leave responses unread for a minute. Above it, connections that have read nothing for
+two seconds are closed, largest first, until half of the budget is free.
 """
 
 from __future__ import annotations
@@ -54,7 +53,9 @@ class SlowClientEvictor:
         for unsent, connection in stuck:
             if freed >= excess:
                 break
-            _log.warning("connection of %s closed: %d bytes of answers unread", connection.peer.remote, unsent)
+            _log.warning(
+                "closed the connection of %s: %d bytes of responses are unread", connection.peer.remote, unsent
+            )
             connection.abort()
             freed += unsent
             closed += 1

@@ -1,7 +1,4 @@
-"""api_versions (0): what this broker speaks and who it is; the first request of every connection.
-
-authenticate (39): a login by password, two requests of a connection.
-"""
+"""The connection-level APIs, which need no permission: version negotiation and SCRAM authentication."""
 
 from __future__ import annotations
 
@@ -62,11 +59,11 @@ class AuthenticateHandler:
         self._logins.check_pause(peer.remote, login.server.user)  # of many begun at once most would be free guesses
         try:
             if message.mechanism != login.mechanism:
-                raise AuthenticationFailed(f"the login began as {login.mechanism} and goes on as {message.mechanism}")
+                raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
             answer = login.server.final(message.data)
             session = self._logins.by_password(peer.remote, login.server.user, login.server.shown)
             if peer.session is not None and peer.session.principal != session.principal:
-                raise AuthenticationFailed(f"this connection is {peer.session.principal}'s; make another one")
+                raise AuthenticationFailed(f"already authenticated as {peer.session.principal}; open a new connection")
         except AuthenticationFailed:
             self._logins.failed(peer.remote, login.server.user)
             raise
@@ -79,7 +76,8 @@ class AuthenticateHandler:
         if message.mechanism not in (SCRAM, SCRAM_PLUS) or bound is not (message.mechanism == SCRAM_PLUS):
             offered = SCRAM if binding is None else f"{SCRAM_PLUS}, {SCRAM}"
             raise AuthenticationFailed(
-                f"{message.mechanism[:50]!r} is not a login that can begin so; offered: {offered}"
+                f"mechanism {message.mechanism[:50]!r} is unsupported or does not match the channel binding flag; "
+                f"offered: {offered}"
             )
         server = self._logins.server(binding)
         answer = server.first(message.data)

@@ -65,9 +65,9 @@ class Pipeline:
     def _ask_broker(self, request: Request) -> ServiceResult:
         assert request.broker is not None
         if request.api.key not in OF_BROKERS:
-            raise InvalidRequest(f"{request.api.name} is not about one broker")
+            raise InvalidRequest(f"{request.api.name} cannot be addressed to a specific broker")
         if self.forwarding is None:
-            raise UnknownBroker(f"there is no broker {request.broker}; this one, {self._me}, is alone")
+            raise UnknownBroker(f"there is no broker {request.broker}; broker {self._me} is standalone")
         return self.forwarding.ask_broker(request, request.broker)
 
     def stop(self) -> None:

@@ -1,1 +1,1 @@
-"""Broker operations."""
+"""Protocol-neutral broker operations. Adapters call `dispatcher`; `operations` declares what can be called."""

@@ -1,4 +1,4 @@
-"""Calls that change something, noted with who made them and what came of them. They pass through unchanged."""
+"""Audit policies, and the recording of denied requests and administrative changes."""
 
 from __future__ import annotations
 

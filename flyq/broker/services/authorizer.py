@@ -1,7 +1,7 @@
-"""Enforces the table of rights in front of all handlers, for every door alike (`flyq.security.authz.permissions`).
+"""Enforces the permission that an operation declares.
 
-What is not allowed never reaches a handler: a request is refused, or goes on without the items that are not allowed,
-and these are answered here. While access control is off, all this costs one look.
+Unauthorized items never reach a handler: the request is either refused, or continues without them and gets their errors
+merged into its reply.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class RequestAuthorizer:
             self._check_whole(request, permission)
             # scopes stay here, and all questions to others need this one
             if remote and not _in_scope(request.peer, Operation.DESCRIBE):
-                raise NotAuthorized("the token is not good for looking at the cluster")
+                raise NotAuthorized("the token's scopes do not include describe")
         except FlyqError as error:
             self._denied(request.peer, operation.name, error)
             raise
@@ -134,7 +134,7 @@ class RequestAuthorizer:
         for operation, kind, named in needs:
             name: str | None = name_of_id(self._image(), named) if isinstance(named, int) else named
             if name is None:
-                return UnknownTopicId(f"there is no topic of id {named}")
+                return UnknownTopicId(f"there is no topic with id {named}")
             if not self._allows(peer, operation, kind, name):
                 # ids are small numbers: who tries them all must not learn the names of topics that he may not see
                 hidden = isinstance(named, int) and not self._allows(peer, Operation.DESCRIBE, kind, name)
@@ -147,7 +147,10 @@ class RequestAuthorizer:
     def _check_whole(self, request: ServiceRequest, permission: Permission) -> None:
         peer = request.peer
         if peer.principal == ANONYMOUS and not self._authorizer.knows_anonymous():
-            raise NotAuthorized("this cluster asks who you are: log in first")
+            raise NotAuthorized(
+                "authentication required; provide credentials (CLI: pass --config client.toml, "
+                "or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD)"
+            )
         if permission.somewhere is not None:
             operation, kind = permission.somewhere
             if not (_in_scope(peer, operation) and self._authorizer.somewhere(peer.principal, operation, kind)):

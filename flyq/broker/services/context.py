@@ -1,7 +1,4 @@
-"""What handlers need of the rest of the broker, as narrow protocols: a handler can be tried against small fakes.
-
-All partitions that this broker serves: those of topics, and those of `__consumer_offsets`, which it has whole.
-"""
+"""The parts of the broker that services use, as narrow interfaces that tests can fake."""
 
 from __future__ import annotations
 

@@ -1,19 +1,12 @@
-"""fetch (7): whole batches below the high watermark (C1), from several partitions, now or when there are enough.
+"""Reads whole batches below the high watermark (C1), forwards or backwards.
 
-One partition with data in memory is answered in the call itself. Otherwise a `WaitingFetch` reads partition after
-partition (a cold read waits for its worker), and when that is too little it sleeps until a high watermark moves, the
-time is over or a partition fails: nothing polls. Payload buffers go to the socket as they were read.
+A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the partitions in
+turn, using a worker for cold reads. With too little data it sleeps, without polling, until a high watermark advances, a
+partition fails or the time is up. Buffers are returned without copying.
 
-Bounds: an answer has at most `max_bytes` and one batch more; a sleeper holds no data; sleepers that wake together
-read one after the other, each after the answers before it are on their way; and while too much waits for peers who do
-not read, answers hold no records at all (the client asks again).
-
-fetch (7) with `backwards`: whole batches that come right before an offset.
-
-One fetch that is not answered at once: it reads its partitions, or sleeps until that is worth while.
-
-States: reading (a cold read goes on when its worker is done), sleeping (watches on partitions, one timer), woken (it
-waits for its turn to read), done. A sleeper holds no data, only how much there was; the answer reads it again.
+Memory is bounded: a response exceeds `max_bytes` by at most one batch; a sleeping fetch holds no data and reads it
+again; fetches that wake together read in turn, after earlier responses are sent; and while slow clients exhaust the
+response budget, responses carry no records.
 """
 
 from __future__ import annotations
@@ -149,7 +142,7 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
         try:
             partition = handler.partition(wanted)
             if handler.is_pressed():
-                raise BrokerBusy("too many answers wait for clients that do not read; retry with backoff")
+                raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             found: list[Buffer] = []
             if left > 0:
                 found = await partition.read_backwards(wanted.offset, min(left, wanted.max_bytes), wanted.leader_epoch)

@@ -1,7 +1,4 @@
-"""find_coordinator (20), group_heartbeat (21), remove_members (27): members of groups, at their coordinator (O4).
-
-offset_commit (22), offset_fetch (23): committed offsets, on any broker (O1, O2).
-"""
+"""Group membership, handled by the coordinator (O4), and committed offsets, handled by any broker (O1, O2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""list_offsets (8): earliest, high watermark, log end, or the first record not older than a time."""
+"""Finds the log start, high watermark, log end, or first offset at or after a timestamp."""
 
 from __future__ import annotations
 
@@ -80,5 +80,5 @@ def check_epoch(partition: ServedPartition, leader_epoch: int) -> None:
     own = partition.leader_epoch
     if leader_epoch in (NO_EPOCH, own):
         return
-    message = f"the request knows leader epoch {leader_epoch} of {partition.topic}, the broker {own}"
+    message = f"request leader epoch {leader_epoch} of {partition.topic} differs from this broker's epoch {own}"
     raise (FencedLeaderEpoch if leader_epoch < own else NotReady)(message, {"leader_epoch": own})

@@ -1,4 +1,4 @@
-"""lookup (30): records found by a secondary index, as a full scan would find them."""
+"""Finds records through a secondary index, with the same results as a full scan."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class LookupHandler:
         partition.latest_offset()  # a leader that may not say how far the log goes (C2, L9) may not say what is in it
         allowance = self._context.answer_allowance()
         if allowance <= _PRESSED:
-            raise BrokerBusy("too many answers wait for clients that do not read; retry with backoff")
+            raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
         secondary = need_secondary(self._context)
         query = Query(
             field,

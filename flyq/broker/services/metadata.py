@@ -1,7 +1,4 @@
-"""metadata (1): brokers, topics and who leads each partition; answered from the image, at once.
-
-describe_topics (5): configuration with origins, and partitions.
-"""
+"""Describes brokers, topics, partition leaders and topic configurations from the metadata image."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""What a client is told when a partition's part of a request fails here: NOT_LEADER says where to go instead, a
-partition without a leader says why it has none, and damage or a broken disk that the cluster mends by itself passes.
+"""Prepares partition errors for clients.
+
+`NotLeader` names the leader or says why there is none. Corruption and disk failures become retriable if another replica
+can take over.
 """
 
 from __future__ import annotations
@@ -46,5 +48,5 @@ def _mended(state: PartitionState, error: CorruptLog | StorageFailed) -> FlyqErr
     unless this was the only copy."""
     if len(state.replicas) == 1:
         return error
-    what = "copy is damaged and is being replaced" if isinstance(error, CorruptLog) else "disk failed and it stops"
-    return PartitionOffline(f"this broker's {what}, another one will lead: {error.message}", error.details)
+    what = "replica is corrupt and is being replaced" if isinstance(error, CorruptLog) else "disk has failed"
+    return PartitionOffline(f"this broker's {what}; another broker will become leader: {error.message}", error.details)

@@ -1,10 +1,8 @@
-"""produce (6): batches into partitions, acknowledged as asked (L2, L6).
+"""Appends batches to partitions and acknowledges them as `acks` requires (L2, L6).
 
-Hot path: one partition, headers checked on the loop, appended before the handler returns, so requests of a connection
-keep their order. A topic with `validate.records=full` or validators has its batches decoded in a worker first; then
-each request waits for the one before it on the same partition, so the order holds there too.
-
-What the acknowledgement of a measured produce request waits for: this broker's disk first, then the others.
+On the hot path, headers are validated on the event loop and the append happens before the handler returns, which
+preserves a connection's order. Where records must be decoded first, a worker does so, and each request waits for its
+predecessor on the same partition.
 """
 
 from __future__ import annotations
@@ -99,7 +97,7 @@ class ProduceHandler:
         try:
             partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
             if partition.topic.startswith(INTERNAL_PREFIX):
-                raise InternalTopic(f"topic {partition.topic} is FlyQ's own; clients cannot write it")
+                raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
             batches = check_produced(data, config.max_message_bytes)
             check_owner(batches, who, self._context.image())
@@ -267,7 +265,7 @@ class ProduceHandler:
         if not future.done() or future.cancelled():
             future.add_done_callback(_retrieve)
             error: BaseException | None = RequestTimedOut(
-                "the records are not acknowledged in the time that the request allowed; they may still be in the log"
+                "the records were not acknowledged within the request timeout; they may still be in the log"
             )
         else:
             error = future.exception()

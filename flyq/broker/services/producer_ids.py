@@ -1,9 +1,7 @@
-"""Producer ids for clients, taken from the metadata in blocks (M6, P1).
+"""Allocates producer ids from blocks reserved in the metadata, and bumps producer epochs (M6, P1, P5).
 
-The next block is asked for while the present one is half full, so that hardly anybody waits. A block whose command had
-an unknown outcome, or that a stopped broker had left, is never given out: ids are plenty, and unique for ever.
-
-init_producer_id (11): a new producer id, or the next epoch of one (P1, P5).
+The next block is requested when the current one is half used. A block is discarded if its command had an unknown
+outcome or the broker stops, so an id is never issued twice.
 """
 
 from __future__ import annotations
@@ -96,7 +94,7 @@ class ProducerIds:
             break
         outcome = applied.result
         if not isinstance(outcome, Outcome):
-            raise FlyqError(f"a metadata command gave {type(outcome).__name__}")
+            raise FlyqError(f"a metadata command returned an unexpected {type(outcome).__name__}")
         return outcome.reply.unwrap()
 
 

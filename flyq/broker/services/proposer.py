@@ -1,4 +1,4 @@
-"""The way from an admin request to applied metadata: a command is tried against the present state, then proposed."""
+"""Validates metadata commands against the current image and proposes them."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Proposer:
                 return await self._commit(command, deadline)
         except TimeoutError:
             raise RequestTimedOut(
-                "the change was not confirmed in time, it may happen yet; look at the state"
+                "the change was not confirmed in time and may still take effect; check the current state"
             ) from None
 
     async def raise_level(self, level: int, deadline: float | None) -> None:
@@ -94,5 +94,5 @@ class Proposer:
                 applied = await consensus.propose(data)
         outcome = applied.result
         if not isinstance(outcome, Outcome):
-            raise FlyqError(f"a metadata command gave {type(outcome).__name__}")
+            raise FlyqError(f"a metadata command returned an unexpected {type(outcome).__name__}")
         return outcome.reply.unwrap()

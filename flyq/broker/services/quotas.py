@@ -1,6 +1,4 @@
-"""Quotas of what is counted by number: new partitions, producer ids, groups. Calls that ask for some pass through here;
-what they do not get is given back.
-"""
+"""Quota policies and their enforcement. Partitions and producer ids that were not created are refunded."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UnknownBroker
 
 if TYPE_CHECKING:
-    from flyq.protocol.messages.cluster import BrokerDescription, DescribeClusterResponse
+    from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse
 
 
 @click.group(epilog=EXIT_CODES)

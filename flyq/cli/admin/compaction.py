@@ -30,7 +30,7 @@ from flyq.model.units import format_size
 if TYPE_CHECKING:
     from flyq.client.admin.compaction import BrokerCompaction, CompactionOutcome
     from flyq.client.api import Client
-    from flyq.protocol.messages.compaction import CompactionPass
+    from flyq.model.messages.compaction import CompactionPass
 
 broker_option = click.option("--broker", "brokers", metavar="ID,...", help="Only replicas on these brokers.")
 

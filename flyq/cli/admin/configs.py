@@ -28,7 +28,7 @@ from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.core import ConfigValue
+    from flyq.model.messages.core import ConfigValue
 
 CLUSTER = "(cluster)"
 """What stands for the cluster where a topic's name would stand: no topic can be called that."""

@@ -30,7 +30,7 @@ from flyq.model.errors import UnknownIndex
 if TYPE_CHECKING:
     from flyq.client.admin.indexes import BrokerIndex, IndexCheck, IndexRebuild
     from flyq.client.api import Client
-    from flyq.protocol.messages.cluster import PartitionDescription
+    from flyq.model.messages.cluster import PartitionDescription
 
 _LOOK_SECONDS = 0.5
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flyq.client.admin.admin import BrokerLog
     from flyq.client.admin.indexes import BrokerIndex
     from flyq.client.api import Client
-    from flyq.protocol.messages.cluster import BrokerDescription, PartitionDescription
+    from flyq.model.messages.cluster import BrokerDescription, PartitionDescription
 
 
 @click.group(epilog=EXIT_CODES)

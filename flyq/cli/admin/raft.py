@@ -14,7 +14,7 @@ from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import FlyqError, NotAvailable
 
 if TYPE_CHECKING:
-    from flyq.protocol.messages.cluster import DescribeRaftResponse
+    from flyq.model.messages.cluster import DescribeRaftResponse
 
 
 @click.group(epilog=EXIT_CODES)

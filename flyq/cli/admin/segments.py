@@ -20,8 +20,8 @@ from flyq.model.units import format_size
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import BrokerLog
-    from flyq.protocol.messages.cluster import PartitionDescription
-    from flyq.protocol.messages.core import LogInfo, SegmentInfo
+    from flyq.model.messages.cluster import PartitionDescription
+    from flyq.model.messages.core import LogInfo, SegmentInfo
 
 
 @click.group(epilog=EXIT_CODES)

@@ -30,7 +30,7 @@ from flyq.model.names import is_internal
 if TYPE_CHECKING:
     from flyq.client.admin.admin import TopicOutcome
     from flyq.client.api import Client
-    from flyq.protocol.messages.core import TopicDescription, TopicInfo
+    from flyq.model.messages.core import TopicDescription, TopicInfo
 
 names_argument = click.argument("names", nargs=-1, required=True, metavar="TOPIC...")
 config_option = click.option(

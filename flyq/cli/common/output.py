@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from rich.console import JustifyMethod, OverflowMethod
     from rich.table import Table
 
-    from flyq.protocol.messages.core import Message
+    from flyq.model.messages.core import Message
 
 TABLE = "table"
 JSON = "json"

@@ -9,8 +9,8 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
 from flyq.model import reasons as codes
+from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.units import format_size
-from flyq.protocol.messages.broker import DescribeBrokerResponse
 
 SHORT_DISK = 0.15
 SLOW_FSYNC_US = 250_000

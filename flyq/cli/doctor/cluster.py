@@ -8,7 +8,7 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
 from flyq.model import reasons as codes
-from flyq.protocol.messages.core import TopicDescription
+from flyq.model.messages.core import TopicDescription
 
 RAFT_BEHIND = 10_000
 """Entries; a follower that is in order lacks a few."""

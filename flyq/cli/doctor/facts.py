@@ -13,14 +13,14 @@ from flyq.cli.exporter.snapshot import ClusterPoller, Position, chosen
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages.compaction import CompactionInfo
+from flyq.model.messages.core import ConfigValue, TopicDescription
+from flyq.model.messages.index import IndexInfo
+from flyq.model.messages.offset import GroupListing
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from flyq.protocol.messages import broker as b
-from flyq.protocol.messages import cluster as c
-from flyq.protocol.messages.compaction import CompactionInfo
-from flyq.protocol.messages.core import ConfigValue, TopicDescription
-from flyq.protocol.messages.index import IndexInfo
-from flyq.protocol.messages.offset import GroupListing
 from flyq.version import __version__
 
 if TYPE_CHECKING:

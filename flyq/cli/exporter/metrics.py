@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flyq.cli.exporter.snapshot import ClusterSnapshot, Position
+from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.names import group_text
-from flyq.protocol.messages.cluster import PartitionDescription
 from flyq.telemetry.catalogue import GAUGE, METRICS, Metric
 from flyq.telemetry.metrics import Snapshot, gauge_snapshot
 from flyq.version import __version__

@@ -18,7 +18,7 @@ from flyq.model.ids import TopicPartition
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.cluster import PartitionDescription
+    from flyq.model.messages.cluster import PartitionDescription
 
 MOST_PARTITIONS = 20_000
 """Partitions that are told, each with about 15 series; what is beyond is counted only."""

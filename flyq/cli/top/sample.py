@@ -17,9 +17,9 @@ from flyq.model.errors import FlyqError
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.cluster import DescribeClusterResponse, PartitionDescription
-    from flyq.protocol.messages.core import LogInfo
-    from flyq.protocol.messages.offset import GroupInfo, GroupListing
+    from flyq.model.messages.cluster import DescribeClusterResponse, PartitionDescription
+    from flyq.model.messages.core import LogInfo
+    from flyq.model.messages.offset import GroupInfo, GroupListing
 
 MOST_GROUPS = 1_000
 """Groups that are described in a sample, those with members first."""

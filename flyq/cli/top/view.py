@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import Sample
-from flyq.protocol.messages.cluster import PartitionDescription
-from flyq.protocol.messages.core import LogInfo
+from flyq.model.messages.cluster import PartitionDescription
+from flyq.model.messages.core import LogInfo
 
 THROUGHPUT, TROUBLE, NAME = "throughput", "trouble", "name"
 SORTS = (THROUGHPUT, TROUBLE, NAME)

@@ -22,10 +22,10 @@ from flyq.model.errors import (
     RequestTimedOut,
     error_from_code,
 )
+from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
 from flyq.protocol import apis
-from flyq.protocol.codec import error_fields
 
 SILENCE_SECONDS = 1.5
 """A coordinator that does not answer for so long may have moved: others are asked. Its answer still counts."""

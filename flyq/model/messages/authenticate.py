@@ -1,4 +1,4 @@
-"""Messages of a login, as `messages` says."""
+"""Messages of a SCRAM exchange."""
 
 from __future__ import annotations
 

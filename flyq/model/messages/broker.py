@@ -1,4 +1,4 @@
-"""What a broker tells of itself: its process, disk, clock and certificates. As `messages` says."""
+"""Messages that describe a broker's process, disk, clock and certificates."""
 
 from __future__ import annotations
 

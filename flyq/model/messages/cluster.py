@@ -1,6 +1,4 @@
-"""Messages about the cluster itself: its brokers, the state of its partitions, leaders, cluster-wide configurations
-and Raft. As `messages` says; they are apart from it because only operators use them.
-"""
+"""Administrative messages about brokers, partitions, leaders, cluster-wide configuration and Raft."""
 
 from __future__ import annotations
 
@@ -109,7 +107,7 @@ class Problem(Message):
 
 
 class PartitionDescription(Message):
-    """Leadership of a partition (REPLICATION 2), and why it is unhealthy. Only its leader knows the watermarks and how
+    """Leadership of a partition, and why it is unhealthy. Only its leader knows the watermarks and how
     far its followers are; elsewhere these are -1."""
 
     topic: str

@@ -1,6 +1,4 @@
-"""Messages about compaction: what it has before it in each log and what it did, and asking for it now (S8). As
-`messages` says; every broker speaks of its own copies.
-"""
+"""Messages that describe and trigger compaction of one broker's replicas (S8)."""
 
 from __future__ import annotations
 

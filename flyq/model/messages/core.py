@@ -1,10 +1,10 @@
-"""The messages of every API: one request and one response struct each. On the wire they are CBOR maps with the
-field names as keys; fields at their default may be left out, unknown fields are ignored (so that a newer peer may
-add some within a version).
+"""Base types, and the messages about topics and records. Each operation has a request and a response struct.
 
-Ids, offsets and timestamps are integers (ms since 1970), sizes bytes, times ms. `error` is a code of
-`flyq.model.errors`, 0 = none, beside `message` and `details`. A partition is named by topic id and number: a topic
-that was deleted and made again is another topic.
+The native protocol encodes them as CBOR maps, so field names must not change. Defaults may be omitted, and unknown
+fields are ignored so that a newer peer can add fields within a version.
+
+Timestamps are milliseconds since 1970, durations milliseconds and sizes bytes. `error` is a code of
+`flyq.model.errors`, or 0. Partitions are identified by topic id and number: a recreated topic has a new id.
 """
 
 from __future__ import annotations

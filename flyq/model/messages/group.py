@@ -1,4 +1,4 @@
-"""The one call by which a member of a consumer group lives (O4). Ids are bytes of any kind."""
+"""The heartbeat with which a consumer joins, stays in and leaves a group (O4). Ids are arbitrary bytes."""
 
 from __future__ import annotations
 

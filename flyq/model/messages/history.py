@@ -1,6 +1,4 @@
-"""What a broker remembers of its last minutes, so that people can look back without a metrics server. As `messages`
-says.
-"""
+"""Messages with a broker's recent metrics and events."""
 
 from __future__ import annotations
 

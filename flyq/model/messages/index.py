@@ -1,6 +1,4 @@
-"""Messages about indexes: their state, checks, rebuilding. As `messages` says; they are apart from it because only
-operators use them. Each is answered by the broker that is asked, about its own replicas.
-"""
+"""Messages that describe, verify and rebuild the indexes of one broker's replicas."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages that change logs: their oldest records are deleted. As `messages` says."""
+"""Messages that delete the oldest records of a log."""
 
 from __future__ import annotations
 

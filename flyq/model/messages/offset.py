@@ -1,4 +1,4 @@
-"""Finding a group's coordinator, its committed offsets, and what operators do with groups (O1, O2, O4)."""
+"""Messages about group coordinators, committed offsets and group administration (O1, O2, O4)."""
 
 from __future__ import annotations
 

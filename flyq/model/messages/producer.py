@@ -1,4 +1,4 @@
-"""Messages about producers: who an idempotent producer is (P1)."""
+"""Messages that assign an idempotent producer its id and epoch (P1)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Messages about users, tokens, rules and quotas. No password travels: a user is made with what SCRAM keeps of one, a
-token with the hash of its secret. As `messages` says.
-"""
+"""Messages about users, tokens, ACLs and quotas. They carry SCRAM credentials and token hashes, never passwords."""
 
 from __future__ import annotations
 

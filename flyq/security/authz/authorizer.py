@@ -1,8 +1,7 @@
-"""May this principal do that? Pure: a view, a principal, an operation and a resource in; a decision out, with the rule
-that made it.
+"""Decides whether ACLs allow a principal an operation on a resource. No I/O.
 
-Invariants: what no rule allows is denied; one rule that denies beats all that allow; while security is off everything
-is allowed. Super users are principals with a rule that allows all, nothing else.
+Invariants: whatever no ACL allows is denied; a deny overrides every allow; with access control disabled, everything is
+allowed. A superuser is simply a principal with an ACL that allows everything.
 """
 
 from __future__ import annotations
@@ -40,19 +39,19 @@ class Decision(NamedTuple):
 def decide(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind, name: str) -> Decision:
     """See the module."""
     if not view.enabled:
-        return Decision(True, None, "security is off in this cluster: everybody may do everything")
+        return Decision(True, None, "access control is disabled: every operation is allowed")
     allowing: Acl | None = None
     for rule in view.rules(principal, kind):
         if not _fits(rule, name):
             continue
         if not rule.allow:
             if rule.operation in (operation, Operation.ALL):
-                return Decision(False, rule, f"a rule says: {rule}")
+                return Decision(False, rule, f"matched ACL: {rule}")
         elif allowing is None and covers(rule.operation, operation):
             allowing = rule
     if allowing is not None:
-        return Decision(True, allowing, f"a rule says: {allowing}")
-    return Decision(False, None, f"no rule allows {principal} {operation} on {kind} {name}")
+        return Decision(True, allowing, f"matched ACL: {allowing}")
+    return Decision(False, None, f"no ACL allows {principal} {operation} on {kind} {name}")
 
 
 def may_somewhere(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind) -> bool:

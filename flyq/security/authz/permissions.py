@@ -1,9 +1,7 @@
-"""The one table of what each API needs: which operation on which resources. Who enforces it is
-`flyq.broker.services.authorizer`.
+"""The permissions that `flyq.broker.services.operations` declares: which operation on which resources.
 
-Some requests are refused whole when one thing that they name is not allowed. Where an answer has a result for each
-item, each is judged by itself, so that a request about two topics may succeed for one. Listings show what may be
-described. An API without an entry is refused to everybody.
+Where a response has one result per item, each item is authorized separately, so a request for two topics may succeed
+for one. Other requests are refused as a whole. Listings show only what the principal may describe.
 """
 
 from __future__ import annotations

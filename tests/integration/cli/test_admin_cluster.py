@@ -206,7 +206,7 @@ def test_electing_leaders(brokers: AdminBrokers, admin: Admin, ask: Any) -> None
     metadata.unfence(first)
     refused = admin("partitions", "elect-leaders", "orders", "-p", 0, "-y")
     assert (refused.code, refused.out) == (1, b"")
-    assert f"orders-0: broker {first}, the first replica, cannot lead now: it is not in sync" in refused.err
+    assert f"orders-0: broker {first}, the preferred replica, cannot lead now: it is not in sync" in refused.err
     metadata.set_isr(list(metadata.state("orders").replicas))
     rows = ask("partitions", "elect-leaders", "orders", "--dry-run")["results"]
     assert rows == [

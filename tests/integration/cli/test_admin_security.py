@@ -108,8 +108,7 @@ def test_rules(flyq: Flyq, user: str, topic: str) -> None:
     assert flyq("admin", "acls", "delete", *rule, "-y").out == b"4 rules deleted, 0 were not there\n"
     assert flyq("admin", "acls", "create", principal, "-o", "read").code == 2
     assert (
-        "nothing asks for write on group"
-        in flyq("admin", "acls", "create", principal, "-o", "write", "--group", "g").err
+        "write does not apply to group" in flyq("admin", "acls", "create", principal, "-o", "write", "--group", "g").err
     )
     assert flyq("admin", "acls", "create", "somebody", "-o", "read", "--cluster").code == 1
     wrong = flyq("admin", "acls", "check", principal, "-o", "read", "--topic", "a*")
@@ -155,7 +154,7 @@ def test_dry_runs_say_what_would_be_and_change_nothing(flyq: Flyq, user: str) ->
 def test_nobody_locks_himself_out(flyq: Flyq, topic: str) -> None:
     done = flyq("admin", "acls", "enforce", "on", "-y")
     assert done.code == 1
-    assert "log in as a user who has the rule to do everything" in done.err
+    assert "authenticate as a user with the ACL `all on all *`" in done.err
     assert flyq("admin", "topics", "list", topic).code == 0
 
 

@@ -136,7 +136,7 @@ async def test_a_wrong_password_is_said_as_it_is(secure: Any) -> None:
 
 async def test_a_stranger_gets_no_large_frame_in(secure: Any) -> None:
     connection = await secure.open()
-    with pytest.raises(NotAuthorized, match="log in first"):
+    with pytest.raises(NotAuthorized, match="authentication required"):
         await connection.call(apis.METADATA, m.MetadataRequest(), m.MetadataResponse, timeout=20)
     with pytest.raises((ConnectionLost, FlyqError)):
         await connection.start_call(

@@ -92,7 +92,7 @@ async def test_connections_and_producer_ids(secure: Any) -> None:
 async def test_nobody_can_shut_everybody_out(secure: Any) -> None:
     async with secure.connect() as client:
         for limit in ("requests_per_second", "connections", "bytes_in_per_second"):
-            with pytest.raises(InvalidRequest, match="deny it by a rule"):
+            with pytest.raises(InvalidRequest, match="add a deny ACL"):
                 await client.admin.alter_quota("User:*", {limit: 0})
         await client.admin.alter_quota("User:*", {"requests_per_second": 1, "connections": 1})
     async with secure.connect() as client:

@@ -158,5 +158,5 @@ def test_what_is_no_request(wire: Any) -> None:
 
 
 def test_a_body_that_is_too_large_is_not_decoded() -> None:
-    with pytest.raises(InvalidRequest, match="are allowed"):
+    with pytest.raises(InvalidRequest, match="the limit is"):
         decode_forwarded(bytes(MAX_BODY + 1))

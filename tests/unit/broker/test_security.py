@@ -112,4 +112,6 @@ async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
 
 async def test_who_may_not_see_metrics_is_noted(rig: Rig) -> None:
     rig.guards.logins.kept_out("10.0.0.1:5", None)
-    assert await rig.events() == [("denied", "anonymous", "metrics", "they are for who may describe the cluster")]
+    assert await rig.events() == [
+        ("denied", "anonymous", "metrics", "metrics require the describe permission on the cluster")
+    ]

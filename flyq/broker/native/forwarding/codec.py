@@ -1,8 +1,8 @@
-"""A request on its way from the broker that it reached to the one that leads its partitions, as bytes and back.
+"""Encodes and decodes forwarded requests.
 
-Body of a FORWARD call: strict CBOR array `[version, api key, api version, principal, client id, remote address, number,
-instead of, flags, message]`; the message is the request's own metadata as a byte string, the payload is the call's. The
-answer's body is the metadata of the response, its payload that of the response; acks=0 has an empty body.
+The body of a FORWARD call is the strict CBOR array `[version, api key, api version, principal, client id, remote
+address, number, instead of, flags, message]`, where `message` is the request's metadata as a byte string. The call
+carries the request's payload and returns the response's metadata and payload. For acks=0 it returns an empty body.
 """
 
 from __future__ import annotations
@@ -72,15 +72,15 @@ def encode_forwarded(
 def decode_forwarded(body: Buffer) -> Forwarded:
     """Total: a request, or `InvalidRequest`, `UnknownApi`, `UnsupportedVersion`. Its peer never forwards again."""
     if len(body) > MAX_BODY:
-        raise InvalidRequest(f"a forwarded request has {len(body)} bytes of metadata, {MAX_BODY} are allowed")
+        raise InvalidRequest(f"a forwarded request has {len(body)} bytes of metadata; the limit is {MAX_BODY}")
     try:
         wire = msgspec.convert(cbor.decode(body), _Wire, builtin_types=(bytes,))
     except MalformedCbor as error:
         raise InvalidRequest(f"a forwarded request is not valid: {error.message}") from None
     except msgspec.ValidationError as error:
-        raise InvalidRequest(f"a forwarded request does not fit: {error}") from None
+        raise InvalidRequest(f"a forwarded request has invalid fields: {error}") from None
     if wire.version != VERSION or wire.flags > _WAIT_ONLY:
-        raise InvalidRequest(f"a forwarded request of version {wire.version}, flags {wire.flags} is not known here")
+        raise InvalidRequest(f"unsupported forwarded request: version {wire.version}, flags {wire.flags}")
     api = find_api(wire.api_key, wire.api_version)
     peer = Peer(remote=wire.remote, principal=wire.principal, client_id=wire.client_id, forward=False)
     message = decode_message(api.request, wire.message)

@@ -1,9 +1,8 @@
-"""A fetch of which other brokers lead partitions: reads are gated, waits hold nothing.
+"""Fetches from partitions that other brokers lead.
 
-Everything is read at once, wherever it is. When that is too little, every leader is asked to wait without sending
-records, and the first that has some (or an error) ends the wait: all is read once more. So an idle consumer costs no
-memory here or there, what is read at the same time is bounded for each leader, and a merged answer never waits for a
-partition in which nothing happens.
+All partitions are read first. If there is too little data, each leader waits without sending records; the first with
+data or an error ends the wait, and everything is read again. An idle consumer therefore holds no records in memory,
+concurrent reads per leader are bounded, and an idle partition never delays a response.
 """
 
 from __future__ import annotations
@@ -103,7 +102,7 @@ class ForwardedFetch:
         if broker == owner.me:
             return await owner.here(replace(request, message=self._changed(0, share)), places)
         if room <= _PRESSED:
-            busy = BrokerBusy("too much waits for peers who do not read; retry with backoff")
+            busy = BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             return failed(request.api, self._message, places, busy)
         message = cut(self._changed(0, min(share, READ_BYTES)), places)
         body = encode_forwarded(request, message, instead_of=self._waits.pop(broker, 0))

@@ -1,11 +1,11 @@
-"""Requests for partitions that other brokers lead: passed on once to the right one, with the principal of who asks.
+"""Forwards requests to partition leaders, with the client's principal.
 
-Out: what concerns partitions that are led here runs here, the rest goes to its leaders by a FORWARD call each, at once
-and in the order of requests; the answers are put together. In: a request from a peer runs through the pipeline as if
-it had come from its client, and is never passed on again, so two brokers with different metadata cannot play ball.
+Local partitions are handled here. The rest are sent immediately and in request order, one FORWARD call per leader, and
+the responses are merged. The receiver authorizes the request again and never forwards it, so brokers with different
+metadata cannot form a loop.
 
-What a leader says of a partition is the answer. A leader that cannot be reached is NOT_AVAILABLE (nothing was done);
-one that does not answer a write leaves it open: RequestTimedOut with `outcome: unknown` in its details.
+An unreachable leader gives `NotAvailable` (nothing was done). A write without a response gives `RequestTimedOut` with
+`outcome: unknown` in its details.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class Forwarding:
         `OutcomeUnknown` when it does not answer."""
         known = self._context.image().brokers
         if broker not in known:
-            raise UnknownBroker(f"there is no broker {broker}; there are {', '.join(map(str, sorted(known)))}")
+            raise UnknownBroker(f"there is no broker {broker}; known brokers: {', '.join(map(str, sorted(known)))}")
         self._check_room()
         body = encode_forwarded(request, request.message)
         try:
@@ -139,7 +139,7 @@ class Forwarding:
 
     def _check_room(self) -> None:
         if self._under_way >= MOST_FORWARDS:
-            raise BrokerBusy(f"{self._under_way} requests wait here for other brokers; retry with backoff")
+            raise BrokerBusy(f"{self._under_way} forwarded requests are already in flight; retry with backoff")
 
     def _counted(self, work: Any) -> asyncio.Task[Reply | None]:
         task: asyncio.Task[Reply | None] = asyncio.get_running_loop().create_task(work, name="flyq-forward")
@@ -218,17 +218,17 @@ class Forwarding:
 
     def _unanswered(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
         """What a client is told of a call that failed; it is about the request, not about the way it took."""
-        way = f"broker {broker}, which leads it, "
+        way = f"the leader, broker {broker}, "
         if isinstance(error, BrokerUnreachable):
             return NotAvailable(f"{way}cannot be reached from broker {self._me}: {error.message}")
         if not isinstance(error, OutcomeUnknown | RequestTimedOut | ConnectionLost):
             return error
         if request.api in (apis.PRODUCE, apis.DELETE_RECORDS):
             return RequestTimedOut(
-                f"{way}was sent the request and did not answer broker {self._me}: it may be done",
+                f"{way}did not respond to broker {self._me}; the request may have taken effect",
                 {"outcome": "unknown"},
             )
-        return NotAvailable(f"{way}did not answer broker {self._me}: {error.message}")
+        return NotAvailable(f"{way}did not respond to broker {self._me}: {error.message}")
 
     async def _gather(self, request: Request, started: list[tuple[list[int], Awaitable[Answer]]]) -> Reply | None:
         message: Any = request.message
@@ -284,11 +284,11 @@ class Forwarding:
         """A peer's FORWARD call. What is awaited raises `FlyqError`."""
         forwarded = decode_forwarded(body)
         if forwarded.api.key not in SHAPES and forwarded.api.key not in OF_BROKERS:
-            raise InvalidRequest(f"{forwarded.api.name} is not forwarded: every broker answers it")
+            raise InvalidRequest(f"{forwarded.api.name} is not forwarded: every broker handles it")
         self._give_up(peer, forwarded.instead_of)
         size = len(payload)
         if self._received and self._received + size > RECEIVED_BYTES:
-            raise BrokerBusy(f"{self._received} bytes of forwarded requests are under way here; retry with backoff")
+            raise BrokerBusy(f"{self._received} bytes of forwarded requests are in flight; retry with backoff")
         if payload.readonly:
             payload = memoryview(bytearray(payload))  # a leader stamps offsets in place
         request = Request(forwarded.api, forwarded.version, 0, forwarded.message, payload, forwarded.peer)
@@ -320,7 +320,7 @@ class Forwarding:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
-            raise NotAvailable("the broker that asked waits no longer") from None
+            raise NotAvailable("the forwarding broker cancelled the request") from None
         finally:
             if settled is None or settled.done():
                 self._received -= size

@@ -1,7 +1,6 @@
-"""Requests about many partitions, cut by the broker that leads them, and their answers put together again: pure.
+"""Splits requests by partition leader and merges the responses. No I/O.
 
-Invariant: the answer has one result for each partition of the request, in its order, whoever gave it; the payload
-lies in the order of the results.
+Invariant: the response has one result per requested partition, in request order, and the payload is in that order.
 """
 
 from __future__ import annotations
@@ -90,7 +89,7 @@ def fitting(api: Api, message: Any, places: Sequence[int], answer: Answer, broke
         fits = sum(max(result.size, 0) for result in answer.results) == sum(map(len, answer.payload))
     if fits:
         return answer
-    return failed(api, message, places, NotAvailable(f"the answer of broker {broker} does not fit what it was asked"))
+    return failed(api, message, places, NotAvailable(f"the response of broker {broker} does not match the request"))
 
 
 def merge(api: Api, count: int, answers: Iterable[tuple[Sequence[int], Answer]]) -> tuple[m.Message, list[Buffer]]:

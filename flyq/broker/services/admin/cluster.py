@@ -1,7 +1,4 @@
-"""describe_cluster (12), describe_raft (18), transfer_raft (19).
-
-describe_configs (16), alter_configs (17): cluster-wide values of topic configurations.
-"""
+"""Describes the cluster and its Raft state, transfers Raft leadership, and manages cluster-wide topic defaults."""
 
 from __future__ import annotations
 

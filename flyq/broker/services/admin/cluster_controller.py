@@ -1,5 +1,6 @@
-"""What operators change in a cluster: leaders (M8), partitions that lost every complete replica (M5), cluster-wide
-configurations (M5). As `controller` does for topics: checked here, decided where the command is applied.
+"""Leader elections (M8), unclean recovery (M5) and cluster-wide configuration changes.
+
+Requests are validated here and decided when the metadata command is applied.
 """
 
 from __future__ import annotations
@@ -77,10 +78,10 @@ class ClusterController:
     def _elected(self, election: Election, changed: bool) -> ElectionResult:
         state = self._context.image().partition(PartitionId(election.topic_id, election.partition))
         if state is None:
-            return _result(election, **error_fields(UnknownTopicId("the topic was deleted meanwhile")))
+            return _result(election, **error_fields(UnknownTopicId("the topic was deleted concurrently")))
         first = state.replicas[0]
         if not changed and state.leader != first:
-            error = NotEnoughReplicas(f"the partition changed meanwhile and broker {first} does not lead it; try again")
+            error = NotEnoughReplicas(f"the partition changed concurrently and broker {first} is not its leader; retry")
             return _result(election, **error_fields(error))
         return _result(election, leader=state.leader, leader_epoch=state.leader_epoch, changed=changed)
 
@@ -97,7 +98,7 @@ class ClusterController:
             raise UnknownBroker(f"there is no broker {wanted.broker_id}")
         reason = wanted.reason.strip()
         if not reason:
-            raise InvalidRequest("an unclean recovery needs a reason: it is kept for the audit")
+            raise InvalidRequest("an unclean recovery needs a reason for the audit log")
         command = UncleanRecover(
             topic_id=wanted.topic_id,
             partition=wanted.partition,
@@ -133,7 +134,7 @@ class ClusterController:
         configs = normalize_config(wanted.set_configs)
         check_strategies(configs)
         if not wanted.set_configs and not wanted.remove_configs:
-            raise InvalidConfig("nothing is to be changed cluster-wide")
+            raise InvalidConfig("no cluster-wide configuration change was given")
         command = AlterClusterConfigs(configs, list(wanted.remove_configs), wanted.expected)
         told: dict[str, Any] = self._proposer.try_out(command)
         if not wanted.validate_only:
@@ -152,23 +153,23 @@ def elect_check(image: MetadataImage, election: Election) -> PartitionState:
         raise _unknown(image, partition_id)
     if election.leader_epoch >= 0 and election.leader_epoch != state.leader_epoch:
         raise FencedLeaderEpoch(
-            f"the partition is at leader epoch {state.leader_epoch}, not {election.leader_epoch}: it changed meanwhile"
+            f"the partition changed concurrently: its leader epoch is {state.leader_epoch}, not {election.leader_epoch}"
         )
     first = state.replicas[0]
     if state.leader != first and (first in image.fenced or first not in state.isr):
         why = "is fenced" if first in image.fenced else "is not in sync"
-        raise NotEnoughReplicas(f"broker {first}, the first replica, cannot lead now: it {why}")
+        raise NotEnoughReplicas(f"broker {first}, the preferred replica, cannot lead now: it {why}")
     return state
 
 
 def _unknown(image: MetadataImage, partition_id: PartitionId) -> FlyqError:
     topic = image.topic_by_id(partition_id.topic_id)
     if name_of_id(image, partition_id.topic_id) == OFFSETS_TOPIC:
-        return InternalTopic(f"topic {OFFSETS_TOPIC} is FlyQ's own: its leaders are the coordinators of groups")
+        return InternalTopic(f"topic {OFFSETS_TOPIC} is internal: its leaders are the group coordinators")
     if topic is None:
-        return UnknownTopicId(f"there is no topic of id {partition_id.topic_id}")
+        return UnknownTopicId(f"there is no topic with id {partition_id.topic_id}")
     return UnknownPartition(
-        f"{topic.name} has {len(topic.partitions)} partitions, none of number {partition_id.partition}"
+        f"{topic.name} has {len(topic.partitions)} partitions; there is no partition {partition_id.partition}"
     )
 
 

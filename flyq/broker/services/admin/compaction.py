@@ -1,4 +1,4 @@
-"""describe_compaction (32), run_compaction (33): of this broker's own copies."""
+"""Describes and triggers compaction of this broker's replicas."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def _find(context: LogContext, partition_id: PartitionId) -> Partition | FlyqErr
         return error
     if isinstance(found, Partition):
         return found
-    return InternalTopic(f"topic {found.topic} is FlyQ's own: its writer keeps it small")
+    return InternalTopic(f"topic {found.topic} is internal and is compacted automatically")
 
 
 def _is_compacted(context: LogContext, partition_id: PartitionId) -> bool:
@@ -121,7 +121,7 @@ def _position(after: Position | None) -> tuple[str, int] | None:
         return None
     name, number = after
     if not isinstance(name, str) or not isinstance(number, int):
-        raise InvalidRequest("`after` is [topic name, partition number], as the answer before gave it")
+        raise InvalidRequest("`after` must be the [topic name, partition number] of the previous response")
     return name, number
 
 
@@ -163,15 +163,15 @@ def _pass(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
 def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, history: LogHistory) -> tuple[str, str]:
     """What the compactor does with the log comes before what the log itself says."""
     running, limit = compactor.running, compactor.settings.bytes_per_second
-    bound = f"bandwidth: passes may read and write {format_size(limit)} a second" if limit else ""
+    bound = f"bandwidth: compaction I/O is limited to {format_size(limit)} per second" if limit else ""
     slow = bound if limit and compactor.bandwidth_is_used_up() else ""
     if running is not None and running.partition_id == partition.id:
-        return RUNNING, slow or "a pass is under way"
+        return RUNNING, slow or "a pass is in progress"
     if compactor.is_queued(partition.id):
         return QUEUED, "one pass runs at a time" + (f"; {slow}" if slow else "")
     retry = compactor.retry_seconds(partition.id)
     if retry > 0 and partition.config.compacts:
-        return FAILED, f"{history.failed[:_TEXT]}; tried again in {retry:.0f} s"
+        return FAILED, f"{history.failed[:_TEXT]}; retrying in {retry:.0f} s"
     return verdict(look, partition.config)
 
 

@@ -1,4 +1,4 @@
-"""list_groups (24), describe_groups (25), delete_groups (26), reset_offsets (28), alter_group (29): on any broker."""
+"""Lists, describes, alters and deletes consumer groups, and resets their offsets, on any broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""describe_indexes (31), verify_indexes (35), rebuild_indexes (36): the indexes of this broker's own replicas."""
+"""Describes, verifies and rebuilds the indexes of this broker's replicas."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""describe_logs (9): segments, bytes, watermarks and index state of the partitions that this broker holds.
-
-delete_records (10): records below an offset go; answered when the new log start is durable (L10).
-"""
+"""Describes this broker's logs and deletes records. A deletion completes when the new log start is durable (L10)."""
 
 from __future__ import annotations
 
@@ -165,7 +162,7 @@ def _position(after: list[Any] | None) -> tuple[str, int] | None:
     if after is None:
         return None
     if len(after) != 2 or type(after[0]) is not str or type(after[1]) is not int:
-        raise InvalidRequest("`after` is [topic name, partition number], as the answer before gave it")
+        raise InvalidRequest("`after` must be the [topic name, partition number] of the previous response")
     return after[0], after[1]
 
 
@@ -188,13 +185,15 @@ class DeleteRecordsHandler:
         try:
             partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
             if is_internal(partition.topic):
-                raise InternalTopic(f"topic {partition.topic} is FlyQ's own; its records cannot be deleted")
+                raise InternalTopic(f"topic {partition.topic} is internal; its records cannot be deleted")
             before = partition.high_watermark if wanted.before_offset < 0 else wanted.before_offset
             try:
                 async with asyncio.timeout_at(deadline):
                     start = await partition.delete_records(before)
             except TimeoutError:
-                raise RequestTimedOut("the records may or may not be deleted; ask for the log start") from None
+                raise RequestTimedOut(
+                    "the deletion timed out and may take effect; check the log start offset"
+                ) from None
         except FlyqError as error:
             self._metrics.item_error("delete_records", error.code)
             fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)

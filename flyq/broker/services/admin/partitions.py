@@ -1,4 +1,4 @@
-"""describe_partitions (13), elect_leaders (14), recover_partition (15)."""
+"""Describes partitions, elects preferred leaders and performs unclean recovery."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def _position(after: Position | None) -> tuple[str, int]:
         return "", -1
     name, number = after
     if not isinstance(name, str) or not isinstance(number, int) or number < 0:
-        raise InvalidRequest("`after` is [topic name, partition number], as the answer before gave it")
+        raise InvalidRequest("`after` must be the [topic name, partition number] of the previous response")
     return name, number
 
 

@@ -1,7 +1,6 @@
-"""Users (41, 49), tokens (42, 43), rules (44 to 46) and quotas (47, 48): from the metadata, and by commands.
+"""Describes and alters users, tokens, ACLs and quotas.
 
-What administrators change about users, tokens, rules and quotas. As `controller` does for topics: checked here,
-decided where the command is applied.
+Changes are validated here and decided when the metadata command is applied.
 """
 
 from __future__ import annotations
@@ -233,7 +232,7 @@ class SecurityController:
         """Raises `UnknownToken` for one of another user, too: who may change it is judged by the user named; and
         `InvalidRequest` for a note that cannot be kept."""
         if change.note is not None and not (change.note.isascii() and (change.note + " ").isprintable()):
-            raise InvalidRequest("the note of a token is plain text on one line: printable ASCII")
+            raise InvalidRequest("a token's note must be one line of printable ASCII")
         if change.change is s.Change.CREATE:
             await self._propose(self._new_token(change), deadline, dry_run)
             return
@@ -265,7 +264,9 @@ class SecurityController:
         for acl in change.add:
             if acl.operation not in ACL_OPERATIONS[acl.resource_kind]:
                 known = ", ".join(sorted(ACL_OPERATIONS[acl.resource_kind]))
-                raise InvalidRequest(f"nothing asks for {acl.operation} on {acl.resource_kind}; there are {known}")
+                raise InvalidRequest(
+                    f"{acl.operation} does not apply to {acl.resource_kind}; valid operations: {known}"
+                )
         reply: dict[str, Any] = {}
         if change.add or change.remove:
             command = AlterAcls([_entry(acl) for acl in change.add], [_entry(acl) for acl in change.remove])
@@ -273,8 +274,8 @@ class SecurityController:
         if change.enabled is not None:
             if change.enabled and asker not in super_users(self.view):
                 raise NotAuthorized(
-                    f"{asker} could not undo it: log in as a user who has the rule to do everything (all on all *), "
-                    "then switch access control on"
+                    f"{asker} could not undo this; to enable access control, authenticate as a user "
+                    "with the ACL `all on all *`"
                 )
             command_ = SwitchSecurity(change.enabled, secrets.token_bytes(32), self._context.wall_ms())
             await self._propose(command_, deadline, change.validate_only)
@@ -287,7 +288,7 @@ class SecurityController:
                 raise InvalidRequest(f"there is no limit {name[:100]!r}{did_you_mean(name, QUOTA_LIMITS)}")
         for name, least in LEAST_QUOTAS.items():
             if change.set_limits.get(name, least) < least:
-                raise InvalidRequest(f"{name} is at least {least}; to keep somebody out, deny it by a rule")
+                raise InvalidRequest(f"{name} must be at least {least}; to block a user, add a deny ACL")
         command = AlterQuota(quota_subject(change.subject), change.set_limits, change.remove_limits)
         limits: dict[str, int] = (await self._propose(command, deadline, change.validate_only))["limits"]
         return limits
@@ -315,7 +316,7 @@ def quota_subject(text: str) -> str:
     try:
         network = ipaddress.ip_network(address)
     except ValueError as error:
-        raise InvalidRequest(f"{address[:100]!r} is no address or network: {error}"[:300]) from None
+        raise InvalidRequest(f"{address[:100]!r} is not an IP address or network: {error}"[:300]) from None
     return f"{ADDRESS}{network.network_address if network.num_addresses == 1 else network}"
 
 
@@ -323,7 +324,7 @@ def _scram(scram: s.Scram | None) -> Scram | None:
     if scram is None:
         return None
     if scram.iterations < MIN_SCRAM_ITERATIONS:
-        raise InvalidRequest(f"{scram.iterations} iterations are too few, at least {MIN_SCRAM_ITERATIONS} are safe")
+        raise InvalidRequest(f"{scram.iterations} iterations are too few; the minimum is {MIN_SCRAM_ITERATIONS}")
     return Scram(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
 
 

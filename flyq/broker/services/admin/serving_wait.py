@@ -1,7 +1,7 @@
-"""Waiting until a topic can be written wherever it lies: every live broker with a replica is asked.
+"""Waits until a topic is online on every live broker that has one of its replicas.
 
-WAIT_SERVING: body `[1, timeout ms, topic id, partitions]`; answered with an empty body when the asked broker has taken
-up all that it holds of them and can write what it leads.
+The body of a WAIT_SERVING call is `[1, timeout ms, topic id, partitions]`. The broker returns an empty body once it has
+opened its replicas and can write to those that it leads.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class ServingWait:
             async with asyncio.timeout_at(deadline):
                 await self._gate.acquire()
         except TimeoutError:
-            raise RequestTimedOut("the partitions are created, but not all served yet") from None
+            raise RequestTimedOut("the partitions were created, but not all are online yet") from None
         try:
             left = max(0.0, deadline - asyncio.get_running_loop().time())
             await self._partitions.wait_until_serving(_partitions(topic_id, count), left)
@@ -106,7 +106,7 @@ class ServingWait:
             except _LATER as error:
                 if loop.time() + PAUSE_SECONDS >= deadline:
                     raise RequestTimedOut(
-                        f"the partitions are there, but broker {broker} does not serve all of its own yet: "
+                        f"the partitions were created, but not all replicas on broker {broker} are online yet: "
                         f"{error.message}"
                     ) from None
                 await asyncio.sleep(PAUSE_SECONDS)
@@ -122,7 +122,7 @@ class ServingWait:
         `BrokerShuttingDown`."""
         fields: Any = cbor.decode(body)
         if type(fields) is not list or len(fields) != 4 or any(type(field) is not int for field in fields):
-            raise InvalidRequest("WAIT_SERVING names version, timeout, topic id and number of partitions")
+            raise InvalidRequest("WAIT_SERVING requires a version, timeout, topic id and partition count")
         version, timeout_ms, topic_id, count = fields
         if version != VERSION or not 0 < timeout_ms <= MAX_TIMEOUT_MS or not 0 < topic_id < 2**62:
             raise InvalidRequest("WAIT_SERVING: version, timeout or topic id is out of range")

@@ -1,10 +1,7 @@
-"""create_topics (2), delete_topics (3), alter_topics (4): one result per topic asked, in that order.
+"""Creates, deletes and alters topics, with one result per topic in request order.
 
-Admin requests to metadata commands: checks that need this broker's registries, the proposal, then the wait until the
-change is in effect here.
-
-What depends on the metadata alone (names, counts, keys, conflicts) is decided where the command is applied, on every
-broker alike; a dry run asks the same function.
+Each change is validated against this broker's plugins, proposed, and awaited until it takes effect. Whatever depends
+only on metadata is decided when the command is applied, identically on every broker; dry runs use the same function.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ from flyq.model.units import parse_duration_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.offset import GroupInfo, GroupListing
+    from flyq.model.messages.offset import GroupInfo, GroupListing
 
 
 groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROUP...")

@@ -14,11 +14,11 @@ from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note
 from flyq.cli.common.results import Results
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.offset import ResetPartition
+from flyq.model.messages.offset import ResetPartition
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.offset import GroupInfo
+    from flyq.model.messages.offset import GroupInfo
 
 _SHOWN = 50
 """Lines of a plan before the question."""

@@ -15,11 +15,11 @@ from flyq.cli.common.results import error_document
 from flyq.client.consumer.offset_lag import OffsetLag
 from flyq.model.errors import FlyqError, UnknownGroup, error_from_code
 from flyq.model.ids import TopicPartition
-from flyq.protocol.messages.offset import GroupInfo, MemberInfo
+from flyq.model.messages.offset import GroupInfo, MemberInfo
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.protocol.messages.offset import GroupInfo
+    from flyq.model.messages.offset import GroupInfo
 
 _STANDING_SECONDS = 3.0
 """Partitions whose leader does not answer are not waited for any longer."""

@@ -90,8 +90,8 @@ def test_a_broker_that_is_lost_is_few_events_whatever_it_led() -> None:
     before = image(dict.fromkeys(range(500), 2))
     events.changed(before, image(dict.fromkeys(range(500), 1), isr=(1,), fenced=2, index=2), None)
     broker, leaders, replicas = texts(events)
-    assert broker == "broker 2 is not heard any more: it is fenced and leads nothing"
-    assert leaders == "500 partitions have another leader (broker 2 to broker 1: 500)"
+    assert broker == "broker 2 is fenced and leads no partitions"
+    assert leaders == "500 partitions changed leader (broker 2 to broker 1: 500)"
     assert replicas.startswith("broker 2 is not in sync: orders-0, orders-1,")
     assert events.leader_changes == 500
     assert {event.index for event in events.since(0)} == {2}
@@ -122,7 +122,7 @@ def test_slow_requests_together_are_one_event_and_none_pushes_out_others() -> No
         events.request(apis.PRODUCE, 1.5, 0)
     events.request(apis.FETCH, 30.0, 0)
     events.request(apis.PRODUCE, 0.5, 0)
-    assert texts(events) == ["kept", "50 requests produce took up to 1.5 s"]
+    assert texts(events) == ["kept", "50 produce requests took up to 1.5 s"]
     for _ in range(2 * KEPT):
         clock.advance(60)
         events.request(apis.PRODUCE, 2.0, 9)
@@ -134,9 +134,9 @@ def test_records_that_are_gone_are_told() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     events.log_starts({("a", 0): 5, ("b", 0): 0})
     events.log_starts({("a", 0): 1200, ("b", 0): 0, ("c", 0): 7})
-    assert texts(events) == ["old records of a-0 are gone: it begins at 1,200 now"], "c came from another leader"
+    assert texts(events) == ["old records of a-0 were deleted: the log starts at 1,200"], "c came from another leader"
     events.log_starts({("a", 0): 1300, ("b", 0): 1, ("c", 0): 7})
-    assert texts(events)[1:] == ["old records are gone: a-0, b-0"]
+    assert texts(events)[1:] == ["old records were deleted: a-0, b-0"]
 
 
 async def test_changes_are_noted_with_who_made_them_and_what_came_of_them() -> None:

@@ -201,7 +201,7 @@ async def test_leadership_goes_back_to_the_first_replicas(cluster: MetadataClust
     wanted = [c.Election(topic.topic_id, n) for n in range(3)]
     refused = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest(wanted[:1]))).partitions[0]
     assert refused.error == e.NotEnoughReplicas.code
-    assert f"broker {away}, the first replica, cannot lead now: it is not in sync" in refused.message
+    assert f"broker {away}, the preferred replica, cannot lead now: it is not in sync" in refused.message
     cluster.set_isr(list(cluster.state().replicas))
     dry = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest(wanted, validate_only=True))).partitions
     assert [r.changed for r in dry] == [True, False, False]
@@ -249,7 +249,7 @@ async def test_an_election_that_comes_too_late(
 
     monkeypatch.setattr(cluster, "propose", late)
     [result] = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest([c.Election(topic.topic_id, 0)]))).partitions
-    assert result.error == e.NotEnoughReplicas.code and "changed meanwhile" in result.message
+    assert result.error == e.NotEnoughReplicas.code and "changed concurrently" in result.message
 
 
 # -- recovering -------------------------------------------------------------------------------------------
@@ -354,7 +354,7 @@ async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any,
 
 @pytest.mark.parametrize(
     ("configs", "told_of"),
-    [({}, "nothing"), ({"retention.m": "1"}, "retention.ms"), ({"index.strategy": "nosuch"}, "index.strategy")],
+    [({}, "no cluster-wide configuration change"), ({"retention.m": "1"}, "retention.ms"), ({"index.strategy": "nosuch"}, "index.strategy")],
 )
 async def test_wrong_configurations(cluster: MetadataCluster, ask: Any, configs: dict[str, str], told_of: str) -> None:
     with pytest.raises(e.InvalidConfig, match=told_of):

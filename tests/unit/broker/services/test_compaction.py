@@ -25,7 +25,7 @@ async def test_flyqs_own_topics_keep_themselves_small(
     request = make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(partitions=[PartitionRef(1, 0)]))
     [info] = (await ask(DescribeCompactionHandler(world.logs), request)).partitions
     assert (info.state, info.error) == ("not-compacted", 0)
-    assert "FlyQ's own" in info.reason
+    assert "is internal" in info.reason
     request = make_request(apis.RUN_COMPACTION, k.RunCompactionRequest([PartitionRef(1, 0), PartitionRef(7, 0)]))
     own, unknown = (await ask(RunCompactionHandler(world.logs), request)).partitions
     assert own.error in (InternalTopic.code, NotReady.code)

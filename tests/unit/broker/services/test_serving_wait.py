@@ -102,7 +102,7 @@ async def test_the_deadline_says_who_is_missing() -> None:
     for broker in (1, 2):
         world.waits[broker].served.set()
     world.script[3] = [BrokerUnreachable("no connection")] * 9
-    with pytest.raises(RequestTimedOut, match="broker 3 does not serve all of its own yet: no connection"):
+    with pytest.raises(RequestTimedOut, match="not all replicas on broker 3 are online yet: no connection"):
         await world.wait(0.05)
 
 

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import pytest
-from flyq.protocol.messages.cluster import (
-    BrokerDescription,
-    DescribeClusterResponse,
-    PartitionDescription,
-    Problem,
-)
-from flyq.protocol.messages.core import LogInfo
-from flyq.protocol.messages.offset import GroupListing
 
 from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
 from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, chosen
 from flyq.cli.top.sample import Sample
 from flyq.model.errors import UsageError
+from flyq.model.messages.cluster import (
+    BrokerDescription,
+    DescribeClusterResponse,
+    PartitionDescription,
+    Problem,
+)
+from flyq.model.messages.core import LogInfo
+from flyq.model.messages.offset import GroupListing
 from flyq.version import __version__
 
 

@@ -69,7 +69,7 @@ def test_a_denial_wins_over_every_allowance() -> None:
     assert not allowed(found, ANN, WRITE, "audit")
     assert allowed(found, ANN, READ, "audit")
     assert not allowed(found, ANN, DESCRIBE, "secret.plans")
-    assert decide(found, ANN, WRITE, TOPIC, "audit").reason == "a rule says: deny User:ann write on topic audit"
+    assert decide(found, ANN, WRITE, TOPIC, "audit").reason == "matched ACL: deny User:ann write on topic audit"
 
 
 def test_every_user_is_not_anonymous() -> None:

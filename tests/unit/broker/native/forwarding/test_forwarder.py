@@ -481,5 +481,5 @@ async def test_a_broker_is_asked_for_another(cluster: Cluster) -> None:
     cluster.calls[1].errors[2] = BrokerUnreachable("no link")
     with pytest.raises(BrokerUnreachable, match="broker 2 cannot be reached from broker 1"):
         await ask(2)
-    with pytest.raises(InvalidRequest, match="not about one broker"):
+    with pytest.raises(InvalidRequest, match="cannot be addressed to a specific broker"):
         ask(2, apis.DELETE_TOPICS)
