@@ -152,7 +152,7 @@ def test_every_setting_is_used_by_somebody() -> None:
         root / "app" / "tls.py",
         root / "app" / "peers.py",
         root / "app" / "config_cluster.py",
-        root / "cli" / "runtime.py",
+        root / "cli" / "common" / "runtime.py",
         root / "cli" / "dev.py",
         root / "cli" / "serving.py",
     )
