@@ -11,7 +11,7 @@ import pytest
 import flyq
 from flyq.client.admin.groups import request_parts
 from flyq.client.api import Client
-from flyq.client.consumer.offset_lag import OffsetLag, standings
+from flyq.client.consumer.lag import OffsetLag, measure_lag
 from flyq.model import errors as e
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MIB
@@ -45,7 +45,7 @@ def fill(log: FakeLog, *timestamps: int, size: int = 1) -> None:
 
 
 async def stand(client: Client, offsets: dict[TopicPartition, int], **options: Any) -> Any:
-    return await standings(client._open_cluster(), offsets, timeout=2.0, **options)
+    return await measure_lag(client._open_cluster(), offsets, timeout=2.0, **options)
 
 
 async def test_the_record_at_the_offset_is_the_one_that_waits(
@@ -103,7 +103,7 @@ async def test_a_leader_that_is_silent_does_not_hide_the_others(
     first, second = pair
     fill(first.topics["t"].logs[0], 100)
     second.script(apis.FETCH, *[HANG] * 20)
-    found = await standings(client._open_cluster(), {TPS[0]: 0, TPS[1]: 0}, timeout=0.5)
+    found = await measure_lag(client._open_cluster(), {TPS[0]: 0, TPS[1]: 0}, timeout=0.5)
     assert found[TPS[0]] == OffsetLag(0, 1, 1, 100)
     assert isinstance(found[TPS[1]], e.RequestTimedOut)
 

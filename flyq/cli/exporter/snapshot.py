@@ -12,7 +12,7 @@ import msgspec
 from flyq.cli.admin.groups.view import layers
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import MOST_GROUPS, Sample, SampleRequest, take_sample
-from flyq.client.consumer.offset_lag import OffsetLag
+from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
 
@@ -151,7 +151,7 @@ class ClusterPoller:
             room = end - loop.time()
             if room <= 0:
                 return
-            for tp, found in (await calls.standings(layer, timeout=room)).items():
+            for tp, found in (await calls.measure_lag(layer, timeout=room)).items():
                 if isinstance(found, OffsetLag) and found.waiting_ms is not None:
                     self._times[*ids[tp], layer[tp]] = found.waiting_ms
 

@@ -103,7 +103,7 @@ async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str,
     """Only of the groups that are shown."""
     from flyq.cli.admin.groups.view import group_standings, lag_seconds, positions
     from flyq.cli.common.group_names import id_bytes
-    from flyq.client.consumer.offset_lag import OffsetLag
+    from flyq.client.consumer.lag import OffsetLag
 
     names = {state.topic_id: state.topic for state in now.states}
     infos, left = [], _MOST_POSITIONS

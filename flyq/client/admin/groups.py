@@ -9,8 +9,7 @@ import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
 from flyq.client.admin.topics import TopicAdmin
-from flyq.client.consumer.lag import Lag, lag_of
-from flyq.client.consumer.offset_lag import OffsetLag, standings
+from flyq.client.consumer.lag import Lag, OffsetLag, lag_of, measure_lag
 from flyq.client.group.offsets import as_offset, as_partition, fetch_committed
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
@@ -242,11 +241,11 @@ class GroupAdmin:
                 yield info
             left = left[len(answer.groups) :]
 
-    async def standings(
+    async def measure_lag(
         self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
     ) -> dict[TopicPartition, OffsetLag | FlyqError]:
         """How far partitions go beyond these offsets; see `standing`."""
-        return await standings(self._cluster, offsets, timeout=timeout, times=times)
+        return await measure_lag(self._cluster, offsets, timeout=timeout, times=times)
 
     async def reset_offsets(
         self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False

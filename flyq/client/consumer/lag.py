@@ -1,18 +1,34 @@
-"""Consumer lag in records and seconds."""
+"""Consumer lag in records and seconds.
+
+An unavailable partition gets an error and delays the others by one request at most.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 
 import msgspec
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cluster.leaders import first_error
-from flyq.client.consumer.offset_lag import OffsetLag, standings
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leaders import Led, ask_leaders, first_error
+from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
+from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.ids import TopicPartition
+from flyq.model.limits import MIB
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.protocol import apis
+from flyq.records.header import iter_headers
 
 LAG_TIMEOUT = 30.0
+
+_ANSWER_BYTES = 4 * MIB
+_ALL_BYTES = 64 * MIB
+"""Records come in whole batches: beyond so many bytes the times of further partitions are left unknown."""
+_LARGEST_INFLATED = 32 * MIB
+_ROUNDS = 100
 
 
 class Lag(msgspec.Struct, frozen=True):
@@ -34,7 +50,7 @@ class Lag(msgspec.Struct, frozen=True):
 async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, Lag]:
     """The lag of a reader that stands there. A position that is gone from the log counts as the log's start. Raises
     what hinders asking."""
-    found = await standings(cluster, positions, timeout=LAG_TIMEOUT)
+    found = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT)
     first_error(found)
     now = SystemClock().wall_ms()
     return {tp: _lag(standing, positions[tp], now) for tp, standing in found.items() if isinstance(standing, OffsetLag)}
@@ -45,3 +61,120 @@ def _lag(standing: OffsetLag, position: int, now_ms: int) -> Lag:
     if standing.lag and standing.waiting_ms is not None:
         seconds = max(0, now_ms - standing.waiting_ms) / 1000
     return Lag(standing.lag, seconds, position, standing.end)
+
+
+class OffsetLag(msgspec.Struct, frozen=True):
+    """Of an offset in a partition that has `start` to `end` (exclusive). `lag` counts offsets, `waiting_ms` is the
+    timestamp of the first record at or behind the offset: None at the end, or where it cannot be told."""
+
+    start: int
+    end: int
+    lag: int
+    waiting_ms: int | None = None
+
+
+async def measure_lag(
+    cluster: Cluster, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
+) -> dict[TopicPartition, OffsetLag | FlyqError]:
+    """The standing of each offset, or why it cannot be told. An offset that has gone from the log counts as the
+    log's start. `timeout` in seconds; `times` False leaves `waiting_ms` out."""
+    look = _LagQuery(cluster, offsets, times)
+    deadline = asyncio.get_running_loop().time() + timeout
+    left = list(offsets)
+    for _ in range(_ROUNDS):
+        room = deadline - asyncio.get_running_loop().time()
+        if not left or room <= 0:
+            break
+        look.progress = False
+        for tp, result in (await ask_leaders(cluster, left, look.ask, timeout=room)).items():
+            if isinstance(result, FlyqError):
+                look.failed(tp, result)
+        left = [tp for tp in left if look.goes_on(tp)]
+        if not look.progress or look.taken >= _ALL_BYTES:
+            break
+    return look.found
+
+
+class _LagQuery:
+    """The rounds of one call: each asks for one batch of every partition that is not told yet."""
+
+    def __init__(self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool) -> None:
+        self.found: dict[TopicPartition, OffsetLag | FlyqError] = {}
+        self.taken = 0
+        self.progress = False
+        self._cluster = cluster
+        self._times = times
+        self._at = dict(offsets)
+        self._open = set(offsets)
+
+    def goes_on(self, tp: TopicPartition) -> bool:
+        """Is something of it to be asked again?"""
+        return tp in self._open
+
+    async def ask(self, connection: Connection, led: list[Led]) -> list[FetchResult]:
+        """One broker about its partitions."""
+        parts = [FetchPartition(x.topic_id, x.tp.partition, self._at[x.tp], 1, x.leader_epoch) for x in led]
+        request = FetchRequest(parts, 0, 1, _ANSWER_BYTES if self._times else 1)
+        answer, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
+        self.taken += len(payload)
+        at = 0
+        for x, result in zip(led, answer.partitions, strict=True):
+            if not result.error:
+                self._take(x.tp, result, payload[at : at + result.size])
+            at += result.size
+        return answer.partitions
+
+    def _take(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
+        offset, known = self._at[tp], self.found.get(tp)
+        if not isinstance(known, OffsetLag):
+            lag = max(0, result.high_watermark - offset)
+            known = OffsetLag(max(0, result.log_start_offset), result.high_watermark, lag)
+            self.progress = True
+        if offset >= result.high_watermark or not self._times:
+            self._done(tp, known)
+            return
+        self.found[tp] = known
+        if not data:
+            return  # the answer was full: its turn comes
+        self.progress = True
+        waiting, behind = _first(tp, data, offset)
+        if waiting is None and behind >= result.high_watermark:  # compaction has removed all the rest
+            self._done(tp, msgspec.structs.replace(known, lag=0))
+        elif waiting is not None or behind <= offset:
+            self._done(tp, msgspec.structs.replace(known, waiting_ms=waiting))
+        self._at[tp] = behind
+
+    def failed(self, tp: TopicPartition, error: FlyqError) -> None:
+        """An offset that is not in the log has a standing too."""
+        details = error.details or {}
+        if not isinstance(error, OffsetOutOfRange) or not {"start", "end"} <= set(details):
+            self._done(tp, error)
+            return
+        start, end = int(details["start"]), int(details["end"])
+        if self._at[tp] < start:
+            self.found[tp] = OffsetLag(start, end, max(0, end - start))
+            self._at[tp] = start
+            self.progress = True
+        else:
+            self._done(tp, OffsetLag(start, end, 0))
+
+    def _done(self, tp: TopicPartition, found: OffsetLag | FlyqError) -> None:
+        if not isinstance(found, FlyqError) or tp not in self.found:
+            self.found[tp] = found
+        self._open.discard(tp)
+
+
+def _first(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | None, int]:
+    """Timestamp of the first record at or behind `offset`, None if these batches have none; where to go on (`offset`
+    itself: nowhere)."""
+    behind = offset
+    try:
+        for position, header in iter_headers(data):
+            batch = data[position : position + header.size]
+            check(batch, header, check_crc=True, max_decompressed=_LARGEST_INFLATED)
+            for record in to_records(tp.topic, tp.partition, batch, header, offset):
+                return record.timestamp, behind
+            behind = max(behind, header.next_offset)
+    except (CorruptBatch, UnsupportedCodec):
+        return None, offset
+    return None, behind

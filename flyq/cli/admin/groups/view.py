@@ -12,7 +12,7 @@ from flyq.cli.common.group_names import (
     unknown_group,
 )
 from flyq.cli.common.results import error_document
-from flyq.client.consumer.offset_lag import OffsetLag
+from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import FlyqError, UnknownGroup, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import GroupInfo, MemberInfo
@@ -58,7 +58,7 @@ async def group_standings(
 
     async def one(layer: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
         async with gate:
-            found = await calls.standings(layer, timeout=_STANDING_SECONDS)
+            found = await calls.measure_lag(layer, timeout=_STANDING_SECONDS)
         return [(tp, layer[tp], standing) for tp, standing in found.items()]
 
     told = {

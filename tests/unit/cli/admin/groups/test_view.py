@@ -6,7 +6,7 @@ import pytest
 
 from flyq.cli.admin.groups.view import assigned_text, group_document, lag_seconds, layers, ranges
 from flyq.cli.common.output import short_seconds
-from flyq.client.consumer.offset_lag import OffsetLag
+from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo
