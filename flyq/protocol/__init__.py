@@ -1,4 +1,4 @@
-"""The native protocol, without I/O: frames, messages and the API table."""
+"""The native protocol, without I/O: frames, message encoding and the API table."""
 
 from flyq._aliases import forward_released_names
 

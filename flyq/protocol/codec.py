@@ -10,7 +10,6 @@ from flyq.host.filesystem import Buffer
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
 from flyq.model.messages.core import ErrorResponse, Message
-from flyq.model.messages.core import error_fields as error_fields
 
 M = TypeVar("M", bound=Message)
 

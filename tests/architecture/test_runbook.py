@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.broker.services.admin import partition_health
+from flyq.broker.services import partition_health
 from flyq.model import reasons
 from flyq.model.reasons import CODES
 

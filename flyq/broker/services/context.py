@@ -14,7 +14,7 @@ from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.control_plane import Bounded
 from flyq.broker.cluster.raft_view import RaftView
 from flyq.broker.groups.offsets_logs import OffsetsLogs
-from flyq.broker.services.admin.partition_health import Lags
+from flyq.broker.services.partition_health import Lags
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import MetadataImage
