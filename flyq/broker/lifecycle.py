@@ -233,10 +233,10 @@ class BrokerCore:
             partitions=AllPartitions(partitions, groups.logs),
             workers=self._workers,
             answer_allowance=self.registry.answer_allowance,
-            secondary=SecondaryIndexes(partitions, partitions.indexer.lookups),
+            secondary=SecondaryIndexes(partitions.directory, partitions.indexer.lookups),
             compactor=partitions.compactor,
             health=lambda: [reason.text for reason in not_healthy(self.facts())],
-            follower_lag=partitions.follower_lag,
+            follower_lag=partitions.directory.follower_lag,
             when_flushed=partitions.shell.flushes.add if partitions.shell is not None else None,
             isolation=self._security.isolation,
         )
@@ -259,7 +259,7 @@ class BrokerCore:
         )
         about = DescribeBrokerHandler(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
         self._history = History(
-            settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.led_starts
+            settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.directory.led_starts
         )
         self._history.start()
         auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
@@ -335,7 +335,7 @@ class BrokerCore:
             await self._groups.stop()
         if self._partitions is not None:
             if isinstance(self.failure, StorageFailed):
-                await self._partitions.last_words()
+                await self._partitions.record_disk_failure()
             partitions, self._partitions = self._partitions, None
             await partitions.stop(clean)
         elif self._logs is not None:

@@ -42,7 +42,7 @@ from flyq.model.errors import (
 )
 from flyq.model.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.names import check_topic_name
-from flyq.security.bucket import TokenBucket
+from flyq.model.token_bucket import TokenBucket
 
 MOST_JOINING = 10_000
 """Members of all groups that metadata does not show yet."""

@@ -81,7 +81,6 @@ class PartitionManager:
         self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
         # Bound directly, because every produce and fetch request looks up a partition.
         self.get, self.local = self.directory.get, self.directory.local
-        self.follower_lag, self.led_starts = self.directory.follower_lag, self.directory.led_starts
         self.wait_until_serving = self.directory.wait_until_serving
         self.wait_until_gone = self.directory.wait_until_gone
         self._broker_id = broker_id
@@ -449,14 +448,14 @@ class PartitionManager:
                 await self._record_index()
                 failure = await self.context.run(flush_rest, list(self._logs.logs.values()))
             if failure is not None:
-                await self.last_words()
+                await self.record_disk_failure()
             await self.context.run(self._logs.close_all, clean and failure is None)
             if clean and failure is not None:
                 raise failure
         finally:
             self.context.close()
 
-    async def last_words(self) -> None:
+    async def record_disk_failure(self) -> None:
         """S3: the disk has failed; say durably what can no longer be trusted."""
         replicas = self.shell.engine.replicas if self.shell is not None else {}
         await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)

@@ -15,8 +15,8 @@ from typing import Any
 from flyq.model.errors import QuotaExceeded
 from flyq.model.request import Peer
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
+from flyq.model.token_bucket import TokenBucket
 from flyq.security.authn.attempts import place_of
-from flyq.security.bucket import TokenBucket
 
 ADDRESS = "address:"
 MAX_ACCOUNTS = 20_000

@@ -38,7 +38,7 @@ def state_of(image: MetadataImage, broker: int) -> str:
     """A broker in words."""
     if broker not in image.brokers:
         return f"broker {broker} is not registered"
-    return f"broker {broker} is fenced (not heard of)" if broker in image.fenced else f"broker {broker} is live"
+    return f"broker {broker} is fenced (no heartbeat)" if broker in image.fenced else f"broker {broker} is live"
 
 
 def _brokers(ids: Collection[int]) -> str:

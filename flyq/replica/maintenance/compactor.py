@@ -17,9 +17,9 @@ from typing import NamedTuple, ParamSpec, TypeVar
 from flyq.model.errors import BrokerShuttingDown, CorruptLog, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
+from flyq.model.token_bucket import Throttle
 from flyq.model.units import format_size
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.throttle import Throttle
 from flyq.replica.maintenance.compaction_history import CompactionHistory, Pass
 from flyq.replica.partition import Partition
 from flyq.storage.compaction.backlog import CompactionBacklog

@@ -18,8 +18,8 @@ from flyq.model.errors import CorruptLog, FlyqError, LogClosed
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
+from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.throttle import Throttle
 from flyq.replica.maintenance.lookups import Lookups, Pace, Stopped
 from flyq.replica.partition import Partition
 from flyq.secondary.partition_index import PartitionIndex

@@ -13,7 +13,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
-from flyq.replica.core.throttle import Throttle
+from flyq.model.token_bucket import Throttle
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Found, Query, search
 from flyq.secondary.verification import check_field

@@ -16,8 +16,8 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptLog, CorruptState, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
+from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.throttle import Throttle
 from flyq.replica.maintenance.lookups import Pace, Stopped
 from flyq.replica.partition import Partition
 from flyq.storage.datadir.scrub_times import ScrubTimes, SealedSegment, due, read_scrub_times, write_scrub_times

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator
 from flyq.model.errors import CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields
+from flyq.replica.directory import PartitionDirectory
 from flyq.replica.maintenance.lookups import Lookups
-from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
 from flyq.secondary.description import FieldDescription
 from flyq.secondary.search import Found, Query
@@ -18,7 +18,7 @@ from flyq.storage.files.log_types import IndexGap
 class SecondaryIndexes:
     """See the module. Calls about one partition raise as `PartitionDirectory.local`, look-ups as its `get`."""
 
-    def __init__(self, partitions: PartitionManager, lookups: Lookups) -> None:
+    def __init__(self, partitions: PartitionDirectory, lookups: Lookups) -> None:
         self._partitions = partitions
         self._lookups = lookups
 

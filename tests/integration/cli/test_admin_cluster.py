@@ -93,7 +93,7 @@ def test_a_fenced_broker_and_what_it_costs(brokers: AdminBrokers, ask: Any, admi
         ("", "broker-unreachable"), ("-", "under-replicated"),
     }  # fmt: skip
     assert [(r["what"], r["reason"]) for r in found[2:]] == [
-        (f"{topic}-{n}", "broker 3 is fenced (not heard of) and not in sync")
+        (f"{topic}-{n}", "broker 3 is fenced (no heartbeat) and not in sync")
         for topic in ("events", "orders") for n in (0, 1)
     ]  # fmt: skip
     assert ask("partitions", "list", "orders", "--under-min-isr")["partitions"] == []

@@ -68,7 +68,7 @@ async def test_a_broker_dies_and_returns(cluster: ProcessCluster) -> None:
     told = await reasons(cluster)
     assert f"broker {gone.node_id}" in told
     for n in range(3):
-        assert told[f"orders-{n}"] == f"broker {gone.node_id} is fenced (not heard of) and not in sync"
+        assert told[f"orders-{n}"] == f"broker {gone.node_id} is fenced (no heartbeat) and not in sync"
     rows = (await admin(cluster, "partitions", "list", "--under-replicated"))["partitions"]
     assert len(rows) == 3 and all(row["leader"] not in (None, gone.node_id) for row in rows)
     await gone.start()

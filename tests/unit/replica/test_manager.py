@@ -336,7 +336,7 @@ async def test_a_copy_that_a_failed_flush_has_told_of_is_fetched_anew(of_two: tu
     async with cluster.running(clean=False) as manager:
         await manager.wait_until_serving([partition], 5)
         put_unflushed(manager.get(partition).log)
-        await manager.last_words()
+        await manager.record_disk_failure()
     state = begin_life(cluster).partition(partition)
     assert state is not None and (state.leader, state.isr) == (2, (2,))
     async with cluster.running() as manager:

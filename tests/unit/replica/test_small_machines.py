@@ -12,12 +12,12 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_PAYLOAD
+from flyq.model.token_bucket import Throttle
 from flyq.replica.core.isr import IsrProposer, may_join, must_leave, new_high_watermark, quorum
 from flyq.replica.core.lease import Beat, Lease
 from flyq.replica.core.links import FRAME_BYTES, UNREACHED_SECONDS, Link
 from flyq.replica.core.messages import NONE, PartitionAck, PartitionPush, PeerFrame
 from flyq.replica.core.progress import Progress
-from flyq.replica.core.throttle import Throttle
 from flyq.replica.liveness.preferred import Preferred
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import SESSION_SECONDS, Sessions

@@ -8,8 +8,8 @@ import pytest
 
 from flyq.model.errors import QuotaExceeded
 from flyq.model.security import ANONYMOUS, Quota
+from flyq.model.token_bucket import LONGEST, TokenBucket
 from flyq.protocol.request import Peer
-from flyq.security.bucket import LONGEST, TokenBucket
 from flyq.security.quotas import GROUP_SECONDS, HOUR, Quotas
 
 BATCH = Peer(remote="10.1.2.3:5000", principal="User:batch")

@@ -42,7 +42,7 @@ def test_a_fenced_follower_is_named(cluster: MetadataCluster) -> None:
     follower = cluster.state().replicas[-1]
     cluster.fence(follower)
     assert judge(cluster) == [
-        Problem(UNDER_REPLICATED, f"broker {follower} is fenced (not heard of) and not in sync"),
+        Problem(UNDER_REPLICATED, f"broker {follower} is fenced (no heartbeat) and not in sync"),
     ]
 
 
@@ -64,7 +64,7 @@ def test_too_few_in_sync_for_acks_all(cluster: MetadataCluster) -> None:
     assert problem.kind == UNDER_MIN_ISR
     assert problem.reason == (
         "1 of the 2 replicas that acks=all needs are in sync: "
-        f"broker {second} is not in sync, 1 record behind; broker {third} is fenced (not heard of) and not in sync"
+        f"broker {second} is not in sync, 1 record behind; broker {third} is fenced (no heartbeat) and not in sync"
     )
 
 
@@ -98,14 +98,14 @@ def test_leaderless_with_a_live_copy_that_may_lack_records(cluster: MetadataClus
     [problem] = judge(cluster)
     assert problem.reason == (
         "it has no leader and cannot be read or written: "
-        f"broker {leader} is fenced (not heard of); when it returns, a leader is elected and no "
+        f"broker {leader} is fenced (no heartbeat); when it returns, a leader is elected and no "
         "acknowledged record is lost"
     )
     cluster.register(leader, tried=[], damaged=[(cluster.state().topic_id, 0)])  # a restored backup (B1)
     cluster.fence(leader)
     assert (cluster.state().isr, cluster.state().elr, cluster.state().leader) == ((), (), None)
     [problem] = judge(cluster)
-    gone = " and ".join(f"broker {b} is fenced (not heard of)" for b in (leader, second))
+    gone = " and ".join(f"broker {b} is fenced (no heartbeat)" for b in (leader, second))
     assert problem.reason == (
         "it has no leader and cannot be read or written: no replica is known to hold every acknowledged record; "
         f"{gone}; to continue with the records that broker {third} still has and lose the rest, run "

@@ -204,7 +204,7 @@ async def test_a_topic_deleted_meanwhile(broker: Broker, monkeypatch: pytest.Mon
     async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
         partition = await broker.create("t")
         await fill(partition, 200, keys=3)
-        monkeypatch.setattr("flyq.replica.core.throttle.Throttle.wait_until", lambda self, now: now + 0.02)
+        monkeypatch.setattr("flyq.model.token_bucket.Throttle.wait_until", lambda self, now: now + 0.02)
         await manager.housekeeping()
         await asyncio.sleep(0)
         broker.apply(DeleteTopic(partition.id.topic_id))
