@@ -10,13 +10,13 @@ from pytest_benchmark.fixture import BenchmarkFixture
 
 from bench.micro.material import NOW, PLAIN, batch_of
 from flyq.host.allocator import reuse_freed_memory
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader, iter_headers
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import ReadResult, RecoveryPoint
 from flyq.storage.log.log import Log
+from tests.support.clock import ManualClock
 
 IDENTITY = PartitionIdentity("cluster", 7, "orders", 0)
 MIB = 1 << 20

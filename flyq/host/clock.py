@@ -32,26 +32,3 @@ class SystemClock:
 
     def monotonic(self) -> float:
         return time.clock_gettime(_BOOTTIME)
-
-
-class ManualClock:
-    """A clock that moves only when told to."""
-
-    def __init__(self, wall_ms: int = 1_700_000_000_000, monotonic: float = 1000.0) -> None:
-        self._wall_ms = wall_ms
-        self._monotonic = monotonic
-
-    def wall_ms(self) -> int:
-        return self._wall_ms
-
-    def monotonic(self) -> float:
-        return self._monotonic
-
-    def advance(self, seconds: float) -> None:
-        """Both times move forward."""
-        self._wall_ms += round(seconds * 1000)
-        self._monotonic += seconds
-
-    def step_wall(self, ms: int) -> None:
-        """Somebody set the machine's time."""
-        self._wall_ms += ms

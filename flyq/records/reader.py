@@ -95,3 +95,21 @@ def serialize_with_len(batch: Buffer) -> bytes:
         The whole batch, which starts with its base offset and length.
     """
     return bytes(batch)
+
+
+def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
+    """(time in ms of the first record at or behind `offset`, the offset behind it), from whole batches; time None:
+    there is none in them, look further at that offset. Raises `CorruptBatch`."""
+    at = 0
+    while at < len(data):
+        header = check_batch(data, at, len(data) - at)
+        if header.next_offset > offset and header.record_count:
+            columns = decode_columns(memoryview(data)[at : at + header.size], header)
+            for found, timestamp in zip(
+                record_offsets(header, columns), record_timestamps(header, columns), strict=False
+            ):
+                if found >= offset:
+                    return timestamp, found + 1
+        offset = max(offset, header.next_offset)
+        at += header.size
+    return None, offset

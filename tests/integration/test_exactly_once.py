@@ -18,11 +18,11 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import Client
 from flyq.client.producer.producer import Producer
-from flyq.host.clock import ManualClock
 from flyq.model import errors as e
 from flyq.model.limits import PRODUCER_EXPIRY_MS
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.protocol import apis
+from tests.support.clock import ManualClock
 from tests.support.commands import read_line, start
 from tests.support.cutting_proxy import CuttingProxy
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker, Watch

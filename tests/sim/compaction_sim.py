@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from flyq.host.clock import ManualClock
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import StorageFailed, StorageFull
 from flyq.model.topic_config import TopicConfig
@@ -44,6 +43,7 @@ from tests.sim.compaction_model import (
     seen,
     why_not,
 )
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/t-0"

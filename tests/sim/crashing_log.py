@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
-from flyq.host.clock import ManualClock
 from flyq.model.errors import StorageFull
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
@@ -14,6 +13,7 @@ from flyq.storage.log.log import Log
 from tests.sim.log_checks import check_indexes, check_log, check_reads
 from tests.sim.log_model import LogModel, Outcome
 from tests.sim.material import Material
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/orders-0"

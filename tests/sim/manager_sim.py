@@ -14,7 +14,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from flyq.host.clock import ManualClock
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
@@ -23,6 +22,7 @@ from flyq.records.message import Message
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.manager import LogManager
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 TOPICS = ("a", "b", "c")

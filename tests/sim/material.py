@@ -5,12 +5,12 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
-from flyq.host.clock import ManualClock
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import BatchHeader, parse_header, stamp_producer
 from flyq.records.message import Message
 from tests.sim.log_model import ModelBatch, Producers, fold, stamped
+from tests.support.clock import ManualClock
 
 CODECS = (0, 0, 0, 1, 2, 3, 4)
 

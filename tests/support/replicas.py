@@ -6,7 +6,6 @@ from typing import Any
 
 import msgspec
 
-from flyq.host.clock import ManualClock
 from flyq.metadata.commands.commands import AlterTopicConfigs, CreateTopic, RegisterBroker, encode_command
 from flyq.metadata.image.image import PartitionState
 from flyq.metadata.machine import MetadataMachine
@@ -23,6 +22,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 
 TP = PartitionId(4, 0)

@@ -19,7 +19,7 @@ from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.names import group_text
-from flyq.records.first import first_timestamp
+from flyq.records.reader import first_timestamp
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import one, reading
 

@@ -21,7 +21,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages.history import GroupTrend
 from flyq.model.names import group_text
 from flyq.protocol import apis
-from flyq.records.first import first_timestamp
+from flyq.records.reader import first_timestamp
 
 AT_ONCE = 16
 """Look-ups of one answer side by side: each may hold a batch."""

@@ -9,10 +9,11 @@ import pytest
 from flyq.app.config import BrokerConfig, BrokerSection
 from flyq.app.config_cluster import ClusterSection, PeerSection
 from flyq.app.peers import peer_setup
-from flyq.host.clock import ManualClock, SystemClock
+from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError
 from flyq.net.peer.tls import Address
+from tests.support.clock import ManualClock
 from tests.support.raft_pki import TestAuthority
 
 BROKERS = ("1@127.0.0.1:71:72", "2@127.0.0.2:71:72", "3@127.0.0.3:71:72")

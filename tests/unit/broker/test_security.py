@@ -15,7 +15,6 @@ from flyq.broker.services.audit import Auditor
 from flyq.broker.services.operations import OPERATIONS
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import NotAuthorized, UnknownTopicId
@@ -28,6 +27,7 @@ from flyq.protocol.request import Peer, Reply
 from flyq.security.audit.files import contents
 from flyq.security.audit.log import read_line
 from flyq.telemetry.metrics import Metrics
+from tests.support.clock import ManualClock
 
 PEER = Peer(remote="10.0.0.1:5", principal="User:ann")
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 
-from flyq.host.clock import ManualClock, SystemClock
+from flyq.host.clock import SystemClock
+from tests.support.clock import ManualClock
 
 
 def test_the_system_clock_tells_wall_time_and_never_goes_back() -> None:

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.model.errors import FlyqError
 from flyq.raft.applier import Applier
 from flyq.raft.interfaces import NodeMustEnd
 from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP, Entry
 from flyq.raft.machine_types import SnapshotData
+from tests.support.clock import ManualClock
 
 
 class Log:

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 from msgspec.structs import force_setattr
 
-from flyq.host.clock import ManualClock
 from flyq.host.filesystem import DiskUsage
 from flyq.model.errors import (
     BrokerBusy,
@@ -34,6 +33,7 @@ from flyq.raft.interfaces import Applied
 from flyq.raft.machine_types import NoteCommit, RaftConfig, Role, Stalled, StepDone
 from flyq.raft.node import ClusterNode
 from flyq.raft.store.member_store import ACCEPT_LOSS_FILE, MemberStore
+from tests.support.clock import ManualClock
 from tests.support.raft_hub import Hub
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.support.timeouts import HANG_SECONDS, LONG_MS

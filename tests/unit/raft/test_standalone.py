@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 from pysyncobj.dns_resolver import DnsCachingResolver
 
-from flyq.host.clock import ManualClock
 from flyq.host.filesystem import DiskUsage
 from flyq.model.errors import ConfigError, CorruptState, FlyqError, ForeignFolder, StorageFull
 from flyq.model.limits import GIB
@@ -26,6 +25,7 @@ from flyq.raft.standalone import StandaloneNode
 from flyq.raft.store.member_store import MemberStore
 from flyq.raft.store.store import StandaloneStore, check_mode
 from tests.conformance.test_consensus import ListMachine, propose_all
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/raft"

@@ -8,7 +8,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.delta import Delta, Moved
@@ -25,6 +24,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
+from tests.support.clock import ManualClock
 
 CLUSTER = "test-cluster"
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 from flyq.metadata.commands.commands import (
     AddPartitions,
@@ -49,6 +48,7 @@ from flyq.storage.datadir.markers import Marker
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
+from tests.support.clock import ManualClock
 
 CLUSTER = "test-cluster"
 BROKER = 1

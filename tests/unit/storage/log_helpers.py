@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
@@ -13,6 +12,7 @@ from flyq.records.reader import read_records
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import AppendResult, RecoveryPoint
 from flyq.storage.log.log import Log
+from tests.support.clock import ManualClock
 
 IDENTITY = PartitionIdentity("cluster", 7, "orders", 0)
 NOW = 1_700_000_000_000

@@ -8,7 +8,6 @@ from queue import SimpleQueue
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.model.errors import LogClosed, StorageFailed
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
@@ -19,6 +18,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.flusher import SYNC_ALL_FROM, Flusher
 from flyq.storage.log.log import Log as StoredLog
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 
 WAIT = 10.0

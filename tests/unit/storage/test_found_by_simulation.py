@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.model.errors import CorruptLog
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
@@ -14,6 +13,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.segment.index_format import OFFSET_ENTRY, OFFSETS, TIMES
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 FOLDER = "/data/orders-0"

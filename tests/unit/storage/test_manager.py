@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.host.clock import ManualClock, SystemClock
+from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import (
     CorruptLog,
@@ -32,6 +32,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager, OpenReport
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 CONFIG = TopicConfig()

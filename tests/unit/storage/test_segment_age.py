@@ -9,13 +9,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.records.builder import encode_batch
 from flyq.replica.core.outputs import Roll
 from flyq.replica.steps import perform
 from flyq.storage.log.log import Log
 from flyq.storage.segment.retention import EXPIRED_ROLL_MS, segments_to_delete
+from tests.support.clock import ManualClock
 from tests.unit.storage.log_helpers import IDENTITY, NOW, batch, config, new_log, put, reopen
 
 FUTURE = NOW * 1000

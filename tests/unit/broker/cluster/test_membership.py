@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from flyq.broker.cluster.membership import Membership, decode_beat
-from flyq.host.clock import ManualClock
 from flyq.metadata.commands.commands import (
     AlterIsr,
     BrokerEndpoint,
@@ -28,6 +27,7 @@ from flyq.model import cbor
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader
 from flyq.replica.core.lease import Lease
 from flyq.replica.peers.calls import Method
+from tests.support.clock import ManualClock
 
 
 class FakeNode:

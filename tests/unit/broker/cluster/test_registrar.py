@@ -10,7 +10,7 @@ import pytest
 
 from flyq.broker.cluster import registrar as joining_module
 from flyq.broker.cluster.registrar import LEVEL, BrokerRegistrar
-from flyq.host.clock import ManualClock, SystemClock
+from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker, decode_command, encode_command
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
@@ -26,6 +26,7 @@ from flyq.raft.interfaces import Applied
 from flyq.replica.liveness import registration
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager, OpenReport
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 
 ENDPOINTS = {"client": BrokerEndpoint("h", 1)}

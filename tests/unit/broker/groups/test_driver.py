@@ -10,7 +10,7 @@ import pytest
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.groups.commits import Done
-from flyq.host.clock import ManualClock, SystemClock
+from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker, decode_command, encode_command
 from flyq.metadata.commands.group_commands import (
     Commit,
@@ -26,6 +26,7 @@ from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.model.errors import BrokerShuttingDown, NotAvailable, NotOwner, OutcomeUnknown
 from flyq.model.messages.group import LEAVE, GroupHeartbeatRequest
 from flyq.raft.interfaces import Applied
+from tests.support.clock import ManualClock
 
 
 class FakeConsensus:

@@ -16,7 +16,6 @@ from flyq.broker.monitoring.recent_metrics import Totals, quantile_us, read_tota
 from flyq.broker.services.audit import Auditor
 from flyq.broker.services.operations import OPERATIONS
 from flyq.broker.telemetry import BrokerMetrics
-from flyq.host.clock import ManualClock
 from flyq.metadata.image.image import BrokerState, MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, UnknownTopic
 from flyq.model.messages import core as m
@@ -27,6 +26,7 @@ from flyq.model.security import Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.telemetry.metrics import Metrics
+from tests.support.clock import ManualClock
 
 
 def audited(api: apis.Api, handler: ServiceHandler, events: RecentEvents) -> ServiceHandler:

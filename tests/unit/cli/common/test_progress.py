@@ -7,7 +7,7 @@ import io
 import pytest
 
 from flyq.cli.common.progress import Progress
-from flyq.host.clock import ManualClock
+from tests.support.clock import ManualClock
 
 
 class Terminal(io.StringIO):

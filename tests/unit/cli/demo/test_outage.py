@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from flyq.cli.demo.outage import Outage
-from flyq.host.clock import ManualClock
+from tests.support.clock import ManualClock
 
 
 def outage(*partitions: int) -> tuple[Outage, ManualClock]:

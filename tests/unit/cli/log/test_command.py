@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from flyq.cli.root import run
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
@@ -18,6 +17,7 @@ from flyq.records.header import iter_headers
 from flyq.records.message import Message
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
+from tests.support.clock import ManualClock
 
 FS = OsFileSystem()
 

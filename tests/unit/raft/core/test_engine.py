@@ -10,7 +10,6 @@ import pysyncobj
 import pysyncobj.pickle
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.raft.core.engine import Engine
 from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP
 from flyq.raft.machine_types import (
@@ -22,6 +21,7 @@ from flyq.raft.machine_types import (
     Role,
     StepDone,
 )
+from tests.support.clock import ManualClock
 
 
 def engine(voters: tuple[int, ...] = (0,), boot: Boot | None = None, clock: ManualClock | None = None) -> Engine:

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint, CreateTopic, DeleteTopic, RegisterBroker
 from flyq.metadata.controller.controller import handle
@@ -28,6 +27,7 @@ from flyq.replica.partition import Partition
 from flyq.storage.compaction import cleaner
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
+from tests.support.clock import ManualClock
 
 BROKER, CLUSTER = 1, "c1"
 SETTINGS = {"segment.bytes": "4096", "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.3"}

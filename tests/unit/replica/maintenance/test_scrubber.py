@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.model.limits import MIB
 from flyq.replica.maintenance import scrubber
 from flyq.replica.maintenance.scrubber import Scrubber, ScrubSettings
 from flyq.replica.partition import Partition
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.replica.conftest import Bench
 from tests.unit.replica.test_partition import outcome, produce

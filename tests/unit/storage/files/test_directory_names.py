@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_TOPIC_NAME
@@ -16,6 +15,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
+from tests.support.clock import ManualClock
 
 
 @pytest.mark.parametrize("partition", [0, MAX_PARTITIONS_PER_TOPIC - 1])

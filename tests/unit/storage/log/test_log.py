@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from pytest import MonkeyPatch
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 from flyq.model.errors import (
     CorruptLog,
@@ -30,6 +29,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.producers.snapshot import snapshot_offsets
+from tests.support.clock import ManualClock
 from tests.unit.storage.log_helpers import (
     IDENTITY,
     NOW,

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.model.errors import OffsetOutOfRange, StorageFull
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.epochs import NO_END
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.unit.storage.log_helpers import (
     IDENTITY,

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog, RecordTooLarge, StorageFull
 from flyq.model.topic_config import TopicConfig
@@ -21,6 +20,7 @@ from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.log.log_state import read_state
 from flyq.storage.segment.retention import segments_to_delete
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 
 IDENTITY = PartitionIdentity("c1", 5, "t", 0)

@@ -9,12 +9,12 @@ from typing import Any, NoReturn
 import pytest
 from pytest import MonkeyPatch
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 from flyq.model.errors import CorruptLog, StorageFull
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.segment.segment import Segment
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.storage.log_helpers import IDENTITY, check_dense, config, fill, new_log, reopen
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptState, StorageFull
 from flyq.model.limits import PRODUCER_EXPIRY_MS
@@ -16,6 +15,7 @@ from flyq.records.header import iter_headers, parse_header, stamp, stamp_produce
 from flyq.storage.log.log import Log
 from flyq.storage.producers.snapshot import read_snapshot, snapshot_offsets, snapshot_path, write_snapshot
 from flyq.storage.producers.state import ProducerTable
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.storage.log_helpers import IDENTITY, NOW, batch, config, new_log, put, reopen
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from flyq.host.clock import ManualClock
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.storage.log.test_log_compact import CONFIG, FOLDER, IDENTITY, compact
 from tests.unit.storage.log.test_log_compact import fill as fill_keys

@@ -7,13 +7,13 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from flyq.host.clock import ManualClock
 from flyq.model.errors import CorruptLog, LogClosed
 from flyq.model.limits import MIB
 from flyq.storage.log import log as log_module
 from flyq.storage.log.log import Log
 from flyq.storage.segment.epochs import EpochEntry
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
+from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.storage.log.test_log_compact import CONFIG, FOLDER, IDENTITY, NOW, append, compact, fill
 
