@@ -56,7 +56,6 @@ class Broker:
 
     @property
     def port(self) -> int:
-        """The port that it listens on."""
         return self._gateway.port if self._gateway is not None else self._config.listen.port
 
     @property

@@ -55,8 +55,6 @@ _SHORT = {"FLYQ_BOOTSTRAP_SERVERS": "client.bootstrap_servers"}
 
 
 class BrokerSection(msgspec.Struct, frozen=True):
-    """Who this broker is and where its data lies."""
-
     id: int = 1
     data_dir: str = "flyq-data"
     cluster_id: str = ""
@@ -66,8 +64,6 @@ class BrokerSection(msgspec.Struct, frozen=True):
 
 
 class ListenSection(msgspec.Struct, frozen=True):
-    """Where clients connect."""
-
     host: str = "127.0.0.1"
     port: int = DEFAULT_PORT
     advertise: str = ""
@@ -81,16 +77,12 @@ class ListenSection(msgspec.Struct, frozen=True):
 
 
 class LimitsSection(msgspec.Struct, frozen=True):
-    """What clients may take of this broker."""
-
     max_connections: int = MAX_CONNECTIONS
     connection_byte_budget: int = CONNECTION_BYTE_BUDGET
     hello_timeout_ms: int = HELLO_TIMEOUT_MS
 
 
 class StorageSection(msgspec.Struct, frozen=True):
-    """How the broker works on its disk."""
-
     open_segment_files: int = MAX_OPEN_SEGMENT_FILES
     flush_threads: int = 4
     housekeeping_interval_ms: int = 5_000
@@ -120,8 +112,6 @@ class TelemetrySection(msgspec.Struct, frozen=True):
 
 
 class ClientSection(msgspec.Struct, frozen=True):
-    """What the command line uses to reach a broker."""
-
     bootstrap_servers: str = f"localhost:{DEFAULT_PORT}"
     client_id: str = "flyq-cli"
     timeout_ms: int = 30_000
@@ -296,7 +286,6 @@ class Settings(NamedTuple):
     origins: dict[str, str]
 
     def section(self, name: str) -> Any:
-        """The struct of one section."""
         prefix = name + "."
         fields = {key.removeprefix(prefix): value for key, value in self.values.items() if key.startswith(prefix)}
         return _SECTIONS[name](**fields)

@@ -38,7 +38,6 @@ def _text_of(value: object, wanted: str) -> str:
 
 
 def integer(low: int, high: int) -> Parser:
-    """A whole number from `low` to `high`."""
 
     def parse(value: object) -> int:
         text = _text_of(value, f"a whole number from {low} to {high}")

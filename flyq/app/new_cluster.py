@@ -37,8 +37,6 @@ _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]
 
 
 class NewBroker(NamedTuple):
-    """One broker of the plan."""
-
     member: Member
     client_port: int
 
@@ -50,8 +48,6 @@ class NewBroker(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What will be made."""
-
     cluster_id: str
     brokers: tuple[NewBroker, ...]
     peer_tls: bool = True
@@ -62,7 +58,6 @@ class Plan(NamedTuple):
 
     @property
     def bootstrap_servers(self) -> str:
-        """For clients."""
         return ",".join(broker.client for broker in self.brokers)
 
     @property

@@ -48,7 +48,6 @@ def list_brokers(target: Target, form: str) -> None:
 
 
 def broker_row(broker: BrokerDescription, controller: int | None) -> dict[str, Any]:
-    """A broker as metadata has it."""
     return {
         "broker": broker.broker_id,
         "host": broker.host,

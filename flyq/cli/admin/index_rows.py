@@ -28,7 +28,6 @@ def index_row(found: BrokerIndex) -> dict[str, Any]:
 
 
 def secondary_rows(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Those for `SECONDARY_COLUMNS`."""
     return [{**row, "state": _secondary_state(row)} for row in rows if row["kind"] != OFFSETS_AND_TIMES]
 
 

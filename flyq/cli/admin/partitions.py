@@ -98,7 +98,6 @@ def _row(state: PartitionDescription) -> dict[str, Any]:
 
 
 def show_problems(problems: Sequence[dict[str, str]]) -> str:
-    """In one cell."""
     return "; ".join(problem["reason"] for problem in problems) or "-"
 
 

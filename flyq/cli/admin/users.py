@@ -74,7 +74,6 @@ def list_users(target: Target, form: str) -> int:
 
 
 def yes_no(value: object) -> str:
-    """In a table."""
     return "yes" if value else "no"
 
 

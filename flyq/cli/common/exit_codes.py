@@ -43,7 +43,6 @@ _BY_ERROR: tuple[tuple[tuple[type[e.FlyqError], ...], int], ...] = (
 
 
 def exit_code_of(error: e.FlyqError) -> int:
-    """The code of a command that ended with `error`."""
     return next((code for classes, code in _BY_ERROR if isinstance(error, classes)), FAILED)
 
 

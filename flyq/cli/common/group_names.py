@@ -17,7 +17,6 @@ _ESCAPE = re.compile(rb"\\x([0-9A-Fa-f]{2})")
 
 
 def id_text(data: bytes) -> str:
-    """See the module."""
     text = data.decode("utf-8", "surrogateescape")
     return "".join(c if c.isprintable() and c != "\\" else escaped(c) for c in text)
 
@@ -45,7 +44,6 @@ def select_groups(names: Sequence[str], known: Iterable[bytes], *, regex: bool) 
 
 
 def unknown_group(group: bytes) -> FlyqError:
-    """There is none of this id."""
     return UnknownGroup(f"there is no group {id_text(group)}; see flyq admin groups list")
 
 
@@ -66,5 +64,4 @@ def member_bytes(text: str) -> bytes:
 
 
 def unknown_member(group: bytes, member: bytes) -> FlyqError:
-    """There is none of this id."""
     return UnknownMember(f"group {id_text(group)} has no member {member_text(member)}")

@@ -23,7 +23,6 @@ class LazyGroup(click.Group):
         return [*self._at]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import the command."""
         if cmd_name not in self._at:
             return super().get_command(ctx, cmd_name)
         module, _, attribute = self._at[cmd_name][0].partition(":")

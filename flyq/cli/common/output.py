@@ -44,7 +44,6 @@ def emit(form: str, document: Mapping[str, Any], rows: Sequence[Mapping[str, Any
 
 
 def emit_json(document: Any) -> None:
-    """One JSON document, indented."""
     text = msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
     sys.stdout.write((shown_json(text) if sys.stdout.isatty() else text) + "\n")
 

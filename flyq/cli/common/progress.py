@@ -41,7 +41,6 @@ class Progress:
         return max(self._clock.monotonic() - self._started, 1e-9)
 
     def add(self, records: int, size: int) -> None:
-        """So much more is done."""
         self.records += records
         self.size += size
         if self._drawing and (now := self._clock.monotonic()) - self._drawn >= _INTERVAL:

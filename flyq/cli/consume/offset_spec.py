@@ -11,8 +11,6 @@ from flyq.model.times import parse_time_ms
 
 
 class From(enum.Enum):
-    """Kinds of start."""
-
     START = "start"
     END = "end"
     OFFSET = "offset"

@@ -38,7 +38,6 @@ class OffsetsLines:
                     self._names.setdefault(offset.topic_id, "")  # deleted: not asked for again
 
     def write(self, record: ConsumerRecord) -> bytes:
-        """A record's line."""
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
             return self._plain(record)
         offset = decoded(record)

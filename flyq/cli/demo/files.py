@@ -82,7 +82,6 @@ class Rebuilt:
         self._files: dict[bytes, _Lines] = {}
 
     def add(self, record: ConsumerRecord) -> None:
-        """Take a record in."""
         name = record.key or b""
         found = self._files.get(name)
         if found is None:

@@ -61,7 +61,6 @@ def raft(facts: Facts) -> Iterator[Finding]:
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:
-    """One for each kind of problem."""
     found: dict[str, list[str]] = {}
     reasons: dict[str, str] = {}
     for state in facts.partitions:

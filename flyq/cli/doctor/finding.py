@@ -28,12 +28,10 @@ class Finding(NamedTuple):
         return self.severity in (ERROR, WARNING)
 
     def row(self) -> dict[str, str]:
-        """As it is printed."""
         return {**self._asdict(), "runbook": "" if self.severity == OK else runbook(self.code)}
 
 
 def by_severity(findings: Iterable[Finding]) -> list[Finding]:
-    """The worst first, else in their order."""
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
 

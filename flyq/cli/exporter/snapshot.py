@@ -39,7 +39,6 @@ class NameFilter(NamedTuple):
     no_groups: re.Pattern[str]
 
     def has_topic(self, name: str) -> bool:
-        """Is it told?"""
         return bool(self.topics.fullmatch(name)) and not self.no_topics.fullmatch(name)
 
     def has_group(self, group: bytes) -> bool:

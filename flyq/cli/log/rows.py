@@ -23,7 +23,6 @@ BATCH_COLUMNS = (
 
 
 def batch_row(batch: FoundBatch) -> dict[str, Any]:
-    """A batch: where it stands, and its header."""
     header = batch.header
     return {
         "path": batch.path,
@@ -46,7 +45,6 @@ def batch_row(batch: FoundBatch) -> dict[str, Any]:
 
 
 def batch_line(row: dict[str, Any]) -> str:
-    """A batch on one line of the table."""
     cells = (
         f"{row['base_offset']}-{row['last_offset']}",
         "hole" if row["hole"] else str(row["records"]),
@@ -86,7 +84,6 @@ SEGMENT_COLUMNS = (
 
 
 def segment_row(segment: SegmentStat) -> dict[str, Any]:
-    """A segment: numbers of its log, and of its index."""
     row = msgspec.structs.asdict(segment)
     row["codecs"] = {codec_name(number): batches for number, batches in sorted(segment.codecs.items())}
     row["index"] = msgspec.structs.asdict(segment.index)
@@ -109,7 +106,6 @@ SECONDARY_COLUMNS = (
 
 
 def stat_document(folder: str, stat: DirectoryStat, secondary: Sequence[FoundFile]) -> dict[str, Any]:
-    """A partition's folder."""
     return {
         "folder": folder,
         "identity": None if stat.identity is None else msgspec.to_builtins(stat.identity),

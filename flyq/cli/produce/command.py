@@ -225,7 +225,6 @@ async def _check_partition(client: Client, topic: str, partition: int) -> None:
 
 
 async def ensure_topic(client: Client, topic: str, partitions: int) -> None:
-    """Create a topic unless it is there."""
     with contextlib.suppress(TopicExists):
         await client.admin.create_topics({topic: {"num_partitions": partitions}})
 

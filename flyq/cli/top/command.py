@@ -73,8 +73,6 @@ def top(
 
 
 class _Watch:
-    """One view after the other."""
-
     def __init__(self, asked: SampleRequest, sort: str, rows: int | None) -> None:
         self.rows = rows
         self._asked = asked

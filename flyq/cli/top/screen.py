@@ -30,7 +30,6 @@ def leaders(found: Sequence[Row]) -> str:
 
 
 def reasons(found: Sequence[str]) -> str:
-    """In one cell."""
     return "; ".join(found)
 
 
@@ -111,7 +110,6 @@ def _left_out(document: Row, what: str) -> str:
 
 
 def print_once(document: Row) -> None:
-    """As plain tables."""
     for line in head(document):
         print(line)
     for behind, rows, columns in sections(document):

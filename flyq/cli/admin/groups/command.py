@@ -175,7 +175,6 @@ def _of_groups(documents: Iterable[Mapping[str, Any]], what: str) -> Iterable[di
 
 
 def assigned_cell(assigned: Sequence[Mapping[str, Any]]) -> str:
-    """In one cell."""
     from flyq.cli.admin.groups.view import assigned_text
 
     return assigned_text(assigned)

@@ -40,7 +40,6 @@ class FileOffset(NamedTuple):
 
 
 def csv_text(offsets: Iterable[FileOffset]) -> str:
-    """The CSV of these offsets."""
     out = io.StringIO()
     writer = csv.writer(out, lineterminator="\n")
     writer.writerow(FIELDS)

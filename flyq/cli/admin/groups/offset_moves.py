@@ -41,7 +41,6 @@ class Topics(NamedTuple):
 
 
 async def topics_of(client: Client) -> Topics:
-    """As they are now."""
     found = await client.admin.list_topics()
     return Topics(
         {topic.topic_id: topic.name for topic in found},

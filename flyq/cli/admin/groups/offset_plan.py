@@ -11,8 +11,6 @@ from flyq.model.ids import TopicPartition
 
 
 class To(enum.Enum):
-    """Kinds of goals."""
-
     EARLIEST = "earliest"
     LATEST = "latest"
     OFFSET = "offset"

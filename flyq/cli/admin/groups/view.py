@@ -109,7 +109,6 @@ def group_document(info: GroupInfo, names: Mapping[int, str], found: Standings, 
 
 
 def member_row(member: MemberInfo, names: Mapping[int, str]) -> dict[str, Any]:
-    """A member and what it works on."""
     assigned = sorted((names.get(topic_id, f"#{topic_id}"), partition) for topic_id, partition in member.assigned)
     return {
         "member": member_text(member.member),
@@ -189,7 +188,6 @@ def ranges(numbers: Sequence[int]) -> str:
 
 
 def info_error(info: GroupInfo) -> FlyqError | None:
-    """What hinders describing it."""
     if info.error == UnknownGroup.code:
         return unknown_group(info.group)
     return error_from_code(info.error, info.message, info.details) if info.error else None
