@@ -129,7 +129,7 @@ def _of_broker(before: BrokerState | None, after: BrokerState | None) -> str:
 def _of_leaders(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
     if len(moves) <= _NAMED:
         for topic, old, new in moves:
-            came = f"is led by broker {new.leader} now" if new.leader is not None else "has no leader"
+            came = f"is now led by broker {new.leader}" if new.leader is not None else "has no leader"
             was = f", previously by broker {old.leader}" if old.leader is not None else ""
             yield LEADERS, f"{topic.name}-{new.partition} {came}{was if new.leader is not None else ''}", topic.name
         return
@@ -153,7 +153,7 @@ def _of_replicas(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
 
 
 def _broker(number: int | None) -> str:
-    return "nobody" if number is None else f"broker {number}"
+    return "none" if number is None else f"broker {number}"
 
 
 def _some(names: Sequence[str]) -> str:

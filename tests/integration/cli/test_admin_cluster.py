@@ -165,7 +165,7 @@ def test_lag_as_each_leader_tells_it(brokers: AdminBrokers, ask: Any, admin: Adm
     ]
     [line] = [line for line in lines if f" {slow}  follower" in line]
     assert line.split()[-6:] == ["yes", "100", "1500", "4.0", "s", "ago"]
-    assert f"orders-1: follower-lag: broker {slow} counts as in sync and is 1,500 records behind, for 4.0 s" in lines
+    assert f"orders-1: follower-lag: broker {slow} is in the ISR but 1,500 records behind, for 4.0 s" in lines
 
 
 def test_health_over_http(brokers: AdminBrokers) -> None:

@@ -78,7 +78,7 @@ async def test_a_data_folder_of_an_older_life_is_told_and_brought_up_to_date(
         await cluster.in_sync()
         await traffic.acknowledged(50)
         await traffic.verify()
-    assert "a later life of broker 3" in node.log.read_text()
+    assert "a later incarnation of broker 3" in node.log.read_text()
 
 
 async def test_the_same_broker_twice(cluster: ProcessCluster) -> None:

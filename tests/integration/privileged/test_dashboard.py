@@ -103,7 +103,7 @@ async def test_every_page_records_and_a_killed_leader(
     await what_is_hostile_stays_text(browser, cluster)
 
     await kill_a_leader(browser, cluster)
-    await browser.until("/led by|another leader/.test(document.querySelector('.events').innerText)")
+    await browser.until("/led by|changed leader/.test(document.querySelector('.events').innerText)")
     await browser.ask("document.querySelector('.how').click()")
     await browser.until("document.querySelector('.advice li, .advice p')")
     assert browser.complaints == []

@@ -110,7 +110,7 @@ def test_topics_and_single_partitions_are_named() -> None:
         clock.advance(1)
         events.changed(before, after, None)
     assert texts(events) == [
-        "created: orders", "orders-0 has no leader", "orders-0 is led by broker 2 now", "deleted: orders",
+        "created: orders", "orders-0 has no leader", "orders-0 is now led by broker 2", "deleted: orders",
     ]  # fmt: skip
 
 
