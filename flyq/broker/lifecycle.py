@@ -26,7 +26,7 @@ from flyq.broker.monitoring.describe_broker import DescribeBrokerHandler
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import observe
-from flyq.broker.monitoring.observation import Observation
+from flyq.broker.monitoring.observation import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
@@ -93,7 +93,7 @@ class BrokerCore:
         self._control_plane: ControlPlane | None = None
         self._partitions: PartitionManager | None = None
         self._groups: Groups | None = None
-        self._observation: Observation | None = None
+        self._observation: ProcessMonitor | None = None
         self._events = RecentEvents(clock.wall_ms)
         self._history: History | None = None
         self.cluster_id = ""
@@ -362,11 +362,9 @@ class BrokerCore:
 
     @property
     def leader(self) -> int | None:
-        """Who leads the metadata."""
         return self._control_plane.consensus.leader() if self._control_plane is not None else None
 
     def facts(self) -> HealthFacts:
-        """What health is judged by."""
         free, total = (self._observation.disk if self._observation is not None else None) or (None, None)
         return HealthFacts(
             started=self.started,

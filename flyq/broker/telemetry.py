@@ -57,7 +57,6 @@ class BrokerMetrics:
         return cells
 
     def forget_topic(self, name: str) -> None:
-        """The topic is deleted."""
         if self._topics.pop(name, None) is not None:
             for family in (self._received_bytes, self._received_records, self._sent_bytes):
                 family.drop(name)
@@ -84,7 +83,6 @@ class BrokerMetrics:
                 self._durations.cell(api, stage).observe(spent)
 
     def item_error(self, api: str, error: int) -> None:
-        """One partition or topic of a request failed."""
         self._item_errors.cell(api, str(error)).value += 1
 
     def forwarded(self, api: str, error: int) -> None:
@@ -96,12 +94,10 @@ class BrokerMetrics:
         self.logins.cell(outcome).value += 1
 
     def refused_by(self, topic: str, rule: str) -> None:
-        """A validator has refused a batch."""
         self.topic(topic)  # so that it is forgotten with the topic
         self._validator_refusals.cell(topic, rule).value += 1
 
     def audit_lost(self, count: int) -> None:
-        """Events could not be written."""
         self._audit_lost.value += count
 
     def errors(self) -> Counter[int]:

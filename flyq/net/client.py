@@ -30,7 +30,7 @@ from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import open_socket, try_addresses
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
-from flyq.protocol.codec import decode_answer, decode_error, encode_message, error_of
+from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
 from flyq.protocol.frame import Kind
 from flyq.version import __version__
 
@@ -225,10 +225,10 @@ class ClientConnection(FrameConnection):
             return
         try:
             if header.kind == Kind.ERROR:
-                error, throttle_ms = decode_answer(ErrorResponse, frame.metadata)
+                error, throttle_ms = decode_response(ErrorResponse, frame.metadata)
                 future.set_exception(error_of(error))
             elif header.kind == Kind.RESPONSE:
-                message, throttle_ms = decode_answer(api.response, frame.metadata)
+                message, throttle_ms = decode_response(api.response, frame.metadata)
                 future.set_result((message, frame.payload))
             else:
                 raise MalformedFrame(f"{self.address} sent an unexpected frame of kind {header.kind}")

@@ -9,7 +9,7 @@ from typing import Protocol
 from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, FlyqError, NotAuthorized
 from flyq.model.security import Session
-from flyq.net.throttle import Meter, Payer
+from flyq.net.throttle import ClientQuota, Meter
 from flyq.protocol.apis import Api
 from flyq.protocol.assembler import FrameAssembler
 from flyq.protocol.budget import ByteBudget
@@ -20,7 +20,7 @@ MEASURED_EACH = 17
 turns would always show the same one."""
 
 
-class Holder(Protocol):
+class ResponseBuffer(Protocol):
     """Whoever may have answers that it has not taken."""
 
     peer: Peer
@@ -39,7 +39,7 @@ class Holder(Protocol):
         ...
 
 
-class TrackedConnection(Holder, Protocol):
+class TrackedConnection(ResponseBuffer, Protocol):
     """What the registry needs of a connection."""
 
     closed: asyncio.Future[None]
@@ -94,7 +94,7 @@ class ConnectionRegistry:
         """None = there are no quotas, and nothing is counted."""
         self.unsent = 0
         self.connections: set[TrackedConnection] = set()
-        self.held: set[Holder] = set()
+        self.held: set[ResponseBuffer] = set()
         """Others whose peers do not take their answers now."""
         self.memory_waits = 0
         """Frames that had to wait for memory, and had it then."""
@@ -123,7 +123,7 @@ class ConnectionRegistry:
             now = asyncio.get_running_loop().time()
             self.meter.check_connections(peer, lambda: [connection.peer for connection in self.connections], now)
 
-    def payer(self, peer: Peer) -> Payer:
+    def payer(self, peer: Peer) -> ClientQuota:
         """Whose quotas count for what comes from there. Only while `meter` is set."""
         assert self.meter is not None
         return self.meter.payer(peer)
@@ -164,7 +164,7 @@ class ConnectionRegistry:
         self.connections.add(connection)
         self._begin_sweeping()
 
-    def hold(self, holder: Holder) -> None:
+    def hold(self, holder: ResponseBuffer) -> None:
         """Look after it until it is taken out of `held`."""
         self.held.add(holder)
         self._begin_sweeping()

@@ -25,8 +25,8 @@ _LOOK_SECONDS = 1.0
 _PASS = frozenset((apis.API_VERSIONS.key, apis.AUTHENTICATE.key, apis.GROUP_HEARTBEAT.key))
 
 
-class Payer(Protocol):
-    """Whose quotas count; `flyq.security.quotas.Payer` is the real one. Times are the loop's."""
+class ClientQuota(Protocol):
+    """Whose quotas count; `flyq.security.quotas.ClientQuota` is the real one. Times are the loop's."""
 
     def wait(self, now: float) -> float:
         """Seconds until it may ask for more."""
@@ -44,7 +44,7 @@ class Payer(Protocol):
 class Meter(Protocol):
     """All quotas; `flyq.security.quotas.Quotas` is the real one."""
 
-    def payer(self, peer: Peer) -> Payer:
+    def payer(self, peer: Peer) -> ClientQuota:
         """For a connection, or one HTTP request."""
         ...
 
@@ -59,11 +59,11 @@ class ConnectionThrottle:
     __slots__ = ("_budget", "_find", "_found", "_go_on", "_loop", "_peer", "_since", "_timer", "rests")
 
     def __init__(
-        self, find: Callable[[Peer], Payer], peer: Peer, budget: ByteBudget, go_on: Callable[[], None]
+        self, find: Callable[[Peer], ClientQuota], peer: Peer, budget: ByteBudget, go_on: Callable[[], None]
     ) -> None:
         """`find`: see `Meter.payer`. `go_on` is called when requests that were held are worth another look."""
         self._find = find
-        self._found: Payer | None = None
+        self._found: ClientQuota | None = None
         self._peer = peer
         self._budget = budget
         self._go_on = go_on
@@ -74,7 +74,7 @@ class ConnectionThrottle:
         """The socket is not to be read now."""
 
     @property
-    def _payer(self) -> Payer:
+    def _payer(self) -> ClientQuota:
         if self._found is None:
             self._found = self._find(self._peer)
         return self._found

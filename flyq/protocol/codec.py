@@ -28,10 +28,10 @@ def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
 
 def decode_message(kind: type[M], data: Buffer) -> M:
     """The message in `data`. Raises `InvalidRequest` naming the field."""
-    return decode_answer(kind, data)[0]
+    return decode_response(kind, data)[0]
 
 
-def decode_answer(kind: type[M], data: Buffer) -> tuple[M, int]:
+def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
     """The same, with the `THROTTLE` of an answer, 0 = none."""
     try:
         fields = decode(data)
@@ -50,15 +50,12 @@ def error_message(error: FlyqError) -> ErrorResponse:
 
 
 def encode_error(error: FlyqError) -> bytes:
-    """Metadata of an error frame."""
     return encode_message(error_message(error))
 
 
 def decode_error(data: Buffer) -> FlyqError:
-    """The exception that an error frame stands for."""
     return error_of(decode_message(ErrorResponse, data))
 
 
 def error_of(error: ErrorResponse) -> FlyqError:
-    """The exception."""
     return error_from_code(error.code, error.message, error.details)

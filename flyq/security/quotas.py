@@ -16,7 +16,7 @@ from flyq.model.errors import QuotaExceeded
 from flyq.model.request import Peer
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
 from flyq.model.token_bucket import TokenBucket
-from flyq.security.authn.attempts import place_of
+from flyq.security.authn.attempts import source_network
 
 ADDRESS = "address:"
 MAX_ACCOUNTS = 20_000
@@ -43,7 +43,7 @@ class Account:
         self.groups: dict[bytes, float] = {}
 
 
-class Payer:
+class ClientQuota:
     """One connection, or one HTTP request, and the accounts that it draws on."""
 
     __slots__ = ("_accounts", "_peer", "_principal", "_quotas", "_version")
@@ -60,12 +60,10 @@ class Payer:
         return max((bucket.wait(now) for account in self._now(now) for bucket in account.rates.values()), default=0.0)
 
     def received(self, size: int, now: float) -> None:
-        """A request of `size` bytes came."""
         self._take(REQUESTS, 1, now)
         self._take(BYTES_IN, size, now)
 
     def sent(self, size: int, now: float) -> None:
-        """An answer of `size` bytes goes out."""
         self._take(BYTES_OUT, size, now)
 
     def _take(self, name: str, amount: int, now: float) -> None:
@@ -113,13 +111,13 @@ class Quotas:
         """Is anybody limited in anything?"""
         return bool(self._quotas)
 
-    def payer(self, peer: Peer) -> Payer:
+    def payer(self, peer: Peer) -> ClientQuota:
         """For all that comes from there."""
-        return Payer(self, peer)
+        return ClientQuota(self, peer)
 
     def accounts(self, peer: Peer, now: float) -> tuple[Account, ...]:
         """None, one or two."""
-        place = place_of(peer.remote)
+        place = source_network(peer.remote)
         found = (
             self._account(peer.principal, self._of_principal(peer.principal), now),
             self._account(f"{ADDRESS}{place}", self._of_address(peer.remote), now),
@@ -136,7 +134,6 @@ class Quotas:
                 raise _exceeded(account, limit, HOURLY[limit])
 
     def took(self, peer: Peer, limit: str, amount: int, now: float) -> None:
-        """It got them."""
         for account in self.accounts(peer, now):
             bucket = account.counted.get(limit)
             if bucket is not None:
@@ -163,8 +160,8 @@ class Quotas:
             if most is None:
                 continue
             if account.who.startswith(ADDRESS):
-                place = place_of(peer.remote)
-                count = sum(place_of(other.remote) == place for other in peers())
+                place = source_network(peer.remote)
+                count = sum(source_network(other.remote) == place for other in peers())
             else:
                 count = sum(other.principal == peer.principal for other in peers())
             if count > most:

@@ -125,7 +125,6 @@ class ControlPlane(ABC):
         return ()
 
     def links(self) -> Links:
-        """The connections to the other brokers."""
         return Links(1, 0, 0)
 
 
@@ -150,14 +149,12 @@ class StandaloneControlPlane(ControlPlane):
         self._proposals = Proposals(node.propose)
 
     async def start(self) -> None:
-        """See `ControlPlane`."""
         await super().start()
         data_dir = self._context.data_dir
         with translated(f"marking {data_dir} as standalone", data_dir):
             await asyncio.to_thread(mark_standalone, self._context.fs, data_dir)
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """See `ControlPlane`."""
         context = self._context
         registrar = BrokerRegistrar(
             context.logs,

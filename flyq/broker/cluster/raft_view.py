@@ -51,7 +51,6 @@ class SingleRaft:
         self._consensus = consensus
 
     def describe(self) -> DescribeRaftResponse:
-        """See `RaftView`."""
         node, applied, leads = self._consensus.node_id, self._consensus.applied_index(), self._consensus.is_leader()
         return DescribeRaftResponse(
             node_id=node,
@@ -67,12 +66,10 @@ class SingleRaft:
         )
 
     def counts(self) -> RaftCounts:
-        """See `RaftView`: nobody else ever leads."""
         applied = self._consensus.applied_index()
         return RaftCounts(applied, 0, applied)
 
     def heir(self, target: int | None) -> int:
-        """See `RaftView`: there is nobody else."""
         if target is not None and target != self._consensus.node_id:
             raise UnknownBroker(
                 f"broker {target} is not a Raft voter; broker {self._consensus.node_id} is the only node"
@@ -82,7 +79,6 @@ class SingleRaft:
         return target
 
     async def transfer(self, target: int | None, timeout: float) -> int:
-        """See `RaftView`."""
         return self.heir(target)
 
 
@@ -96,7 +92,6 @@ class NodeRaft:
         return self._node.driver.engine.machine
 
     def describe(self) -> DescribeRaftResponse:
-        """See `RaftView`."""
         status = self._node.status()
         machine = self._machine()
         matched = {machine.id: status.last_index, **status.matched} if status.role is Role.LEADER else {}
@@ -119,12 +114,10 @@ class NodeRaft:
         )
 
     def counts(self) -> RaftCounts:
-        """See `RaftView`."""
         driver = self._node.driver
         return RaftCounts(driver.applied, driver.leader_changes, driver.proposals)
 
     def heir(self, target: int | None) -> int:
-        """See `RaftView`."""
         machine = self._machine()
         if target is not None and target != machine.id and target not in machine.others:
             voters = ", ".join(map(str, sorted((machine.id, *machine.others))))

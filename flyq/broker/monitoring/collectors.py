@@ -34,7 +34,7 @@ LIMITS: dict[type[FlyqError], str] = {
 """Errors that say that a limit was reached."""
 
 
-class BrokerReadings:
+class BrokerCollector:
     """`snapshots` is a source of metrics."""
 
     def __init__(
@@ -52,7 +52,6 @@ class BrokerReadings:
         self._facts = facts
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """All of them."""
         yield from self._broker()
         yield from self._connections()
         yield from self._cluster()

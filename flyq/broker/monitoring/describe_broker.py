@@ -94,7 +94,6 @@ class DescribeBrokerHandler:
 
 
 def latency(cell: HistogramCell) -> LatencyInfo:
-    """A histogram in a few numbers."""
     count = sum(cell.counts)
     if not count:
         return LatencyInfo()

@@ -52,7 +52,6 @@ class History:
         self._tasks: tuple[asyncio.Task[None], ...] = ()
 
     def start(self) -> None:
-        """Begin to remember."""
         loop = asyncio.get_running_loop()
         self._tasks = (
             loop.create_task(self._take_samples(), name="flyq-history"),
@@ -60,7 +59,6 @@ class History:
         )
 
     def stop(self) -> None:
-        """Remember no more."""
         for task in self._tasks:
             task.cancel()
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
-from flyq.broker.monitoring.collectors import BrokerReadings
+from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
-from flyq.broker.monitoring.observation import Observation
-from flyq.broker.monitoring.partition_collectors import PartitionReadings
+from flyq.broker.monitoring.observation import ProcessMonitor
+from flyq.broker.monitoring.partition_collectors import PartitionCollector
 from flyq.broker.services.context import LogContext
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
@@ -27,16 +27,16 @@ def observe(
     room: DiskReserve,
     *,
     by_topic: bool,
-) -> tuple[Observation, GroupLag]:
+) -> tuple[ProcessMonitor, GroupLag]:
     """Begin to watch, and let `context.metrics` tell all that there is to tell. Stop the first that is returned."""
     metrics = context.metrics.metrics
-    observation = Observation(context.metrics, context.workers, registry, room)
+    observation = ProcessMonitor(context.metrics, context.workers, registry, room)
     observation.start()
-    logs = PartitionReadings(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
+    logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)
     for prepare in (observation.prepare, logs.prepare, lag.refresh):
         metrics.preparation(prepare)
-    readings = BrokerReadings(context, registry, partitions, control_plane, facts)
+    readings = BrokerCollector(context, registry, partitions, control_plane, facts)
     for source in (observation.snapshots, readings.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
     return observation, lag

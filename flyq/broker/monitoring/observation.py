@@ -23,7 +23,7 @@ _TICK_SECONDS = 0.5
 _DISK_SECONDS = 5.0
 
 
-class Observation:
+class ProcessMonitor:
     """`start` and `stop` on the loop; `prepare`, then `snapshots` for metrics."""
 
     def __init__(
@@ -41,12 +41,10 @@ class Observation:
         self.disk: tuple[int, int] | None = None
 
     def start(self) -> None:
-        """Begin to watch."""
         gc.callbacks.append(self._collecting)
         self._plan()
 
     def stop(self) -> None:
-        """Watch no more."""
         if self._tick is not None:
             gc.callbacks.remove(self._collecting)
             self._tick.cancel()

@@ -40,7 +40,7 @@ _INDEXES = (
 )
 
 
-class PartitionReadings:
+class PartitionCollector:
     """`prepare`, then `snapshots`. `by_topic`: one series for each topic instead of one for each partition."""
 
     def __init__(

@@ -49,7 +49,6 @@ class RecentEvents:
         """Partitions that got another leader since the start."""
 
     def add(self, kind: str, text: str, *, who: str = "", topic: str = "", index: int = 0) -> None:
-        """It happened just now."""
         event = EventInfo(self._wall_ms(), kind, text[:1000], who, topic, index)
         self._kinds.setdefault(kind, deque(maxlen=KEPT)).append(event)
 

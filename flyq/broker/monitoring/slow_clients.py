@@ -10,7 +10,7 @@ import logging
 from typing import NamedTuple
 
 from flyq.model.limits import UNSENT_BYTE_BUDGET
-from flyq.net.registry import ConnectionRegistry, Holder
+from flyq.net.registry import ConnectionRegistry, ResponseBuffer
 
 _log = logging.getLogger("flyq.broker")
 
@@ -30,7 +30,7 @@ class SlowClientEvictor:
     def __init__(self, registry: ConnectionRegistry, budget: int = UNSENT_BYTE_BUDGET) -> None:
         self._registry = registry
         self._budget = budget
-        self._seen: dict[Holder, _Seen] = {}
+        self._seen: dict[ResponseBuffer, _Seen] = {}
 
     def look(self, now: float) -> int:
         """Close who is in the way; returns how many."""
@@ -38,7 +38,7 @@ class SlowClientEvictor:
         if registry.unsent <= self._budget:
             self._seen.clear()
             return 0
-        seen: dict[Holder, _Seen] = {}
+        seen: dict[ResponseBuffer, _Seen] = {}
         for connection in (*registry.connections, *registry.held):
             unsent = connection.unsent
             if unsent:

@@ -35,7 +35,6 @@ class RestGroups:
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
-        """All of them."""
         return [web.get("/v1/groups", self.groups), web.get("/v1/groups/{group:[^/]+}", self.group)]
 
     async def groups(self, request: web.Request) -> web.Response:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flyq.security.authn.attempts import place_of
+from flyq.security.authn.attempts import source_network
 
 FIRST = "0" * 64
 """`prev` of the first line of all."""
@@ -92,7 +92,7 @@ class EventDeduplicator:
         if event.event not in (LOGIN, DENIED):
             yield event
             return
-        key = msgspec.structs.replace(event, remote=place_of(event.remote))
+        key = msgspec.structs.replace(event, remote=source_network(event.remote))
         if event.outcome and key not in self._seen:
             whose = _whose(key)
             if self._refused[whose] >= MOST_REFUSED:

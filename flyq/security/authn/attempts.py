@@ -35,13 +35,13 @@ class LoginBackoff:
 
     def wait(self, remote: str, name: str, now: float) -> float:
         """Seconds until the next attempt is looked at; 0 = now."""
-        place = place_of(remote)
+        place = source_network(remote)
         keys = [(place, name)] if (place, name) in self._welcome else [(place, name), (place, "")]
         until = max((self._known[key].until for key in keys if key in self._known), default=now)
         return max(0.0, until - now)
 
     def failed(self, remote: str, name: str, now: float) -> None:
-        place = place_of(remote)
+        place = source_network(remote)
         if self._add((place, name), FREE, now) <= FREE:
             self._add((place, ""), FREE_OF_ALL, now)
         while len(self._known) > MAX_REMEMBERED:
@@ -56,7 +56,7 @@ class LoginBackoff:
 
     def succeeded(self, remote: str, name: str) -> None:
         """The name's failures from there are forgiven."""
-        key = place_of(remote), name
+        key = source_network(remote), name
         self._known.pop(key, None)
         self._welcome.pop(key, None)
         self._welcome[key] = None
@@ -64,7 +64,7 @@ class LoginBackoff:
             del self._welcome[next(iter(self._welcome))]
 
 
-def place_of(remote: str) -> str:
+def source_network(remote: str) -> str:
     """Of `host:port`: the address, or of an IPv6 address the network, which belongs to one owner as a whole."""
     host = remote.rpartition(":")[0].strip("[]")
     try:

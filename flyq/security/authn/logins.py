@@ -29,7 +29,7 @@ from flyq.model.security import (
 )
 from flyq.security.authn.attempts import LoginBackoff
 from flyq.security.authn.principal_rules import PrincipalRule, certificate_user
-from flyq.security.authn.scram import ChannelBinding, ScramServer, password_fits
+from flyq.security.authn.scram import ChannelBinding, ScramServer, verify_password
 from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.authorizer import covers, decide
 
@@ -133,7 +133,7 @@ class Logins:
         """The user's credential, if this is its password. For a form that came over TLS, or from this machine. Takes
         milliseconds of CPU."""
         credential = self._credential(name)
-        return credential if password_fits(credential, self._view().secret, name, password) else None
+        return credential if verify_password(credential, self._view().secret, name, password) else None
 
     # -- tokens and certificates --------------------------------------------------------------------------
 

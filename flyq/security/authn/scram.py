@@ -58,7 +58,7 @@ def make_credential(password: str, salt: bytes, iterations: int = SCRAM_ITERATIO
     return ScramCredential(salt, iterations, stored, _mac(salted, b"Server Key"))
 
 
-def password_fits(credential: ScramCredential | None, secret: bytes, user: str, password: str) -> bool:
+def verify_password(credential: ScramCredential | None, secret: bytes, user: str, password: str) -> bool:
     """Is it this password? For who has sent it itself, as forms of browsers do. Costs the same for a user who is not
     there (None), as `ScramServer` says; takes milliseconds of CPU."""
     present = credential or _imaginary(secret, user)

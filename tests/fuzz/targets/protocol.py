@@ -12,7 +12,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.messages.core import MetadataRequest
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, FrameAssembler
-from flyq.protocol.codec import decode_answer, decode_error, decode_message, encode_error, encode_message
+from flyq.protocol.codec import decode_error, decode_message, decode_response, encode_error, encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
 from flyq.protocol.request import Peer, Request
 from tests.fuzz.examples import example
@@ -73,7 +73,7 @@ def _message(data: bytes) -> None:
     """The first byte chooses which one."""
     kind = _KINDS[(data[0] if data else 0) % len(_KINDS)]
     encoded = encode_message(decode_message(kind, data[1:]))
-    assert encode_message(decode_answer(kind, encoded)[0]) == encoded  # details may hold a NaN, which equals nothing
+    assert encode_message(decode_response(kind, encoded)[0]) == encoded  # details may hold a NaN, which equals nothing
 
 
 def _forwarded(data: bytes) -> None:

@@ -17,7 +17,7 @@ from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError, FlyqError, StorageFailed, UsageError
 from flyq.raft.store.member_store import MemberStore
-from flyq.security.authn.scram import password_fits
+from flyq.security.authn.scram import verify_password
 from flyq.security.authn.verifier import read_verifier
 
 LOCAL = ["1@127.0.0.1:7171:7172:7173", "2@127.0.0.1:7271:7272:7273", "3@127.0.0.1:7371:7372:7373"]
@@ -87,7 +87,7 @@ def test_each_broker_gets_all_that_it_needs_and_nothing_more(tmp_path: Path) -> 
     client = load_settings(str(folder / "client.toml"), {}, {}).section("client")
     user, credential = read_verifier((folder / "2/first-user").read_text())
     assert (client.user, client.authority) == (user, str(folder / "authority.pem"))
-    assert password_fits(credential, b"", user, client.password)
+    assert verify_password(credential, b"", user, client.password)
     assert client.password not in "".join(p.read_text() for p in (folder / "2").iterdir() if p.is_file())
     assert client.bootstrap_servers == "127.0.0.1:7171,127.0.0.1:7271,127.0.0.1:7371"
 

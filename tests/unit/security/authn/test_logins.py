@@ -19,7 +19,7 @@ from flyq.model.security import (
     Token,
     User,
 )
-from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, LoginBackoff, place_of
+from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, LoginBackoff, source_network
 from flyq.security.authn.logins import PAGE_SECONDS, Logins
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.authn.scram import make_credential
@@ -263,4 +263,4 @@ def test_names_that_nobody_can_have_are_not_remembered_whole(cluster: Cluster) -
     ],
 )
 def test_places(remote: str, place: str) -> None:
-    assert place_of(remote) == place
+    assert source_network(remote) == place
