@@ -93,18 +93,17 @@ def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
 
 
 def documents() -> str:
-    """Every document with its first sentence."""
-    rows = []
+    """The page index, one row for each section of the manual."""
+    sections: dict[str, list[str]] = {
+        name: [] for name in ("guides", "operations", "reference", "internals", "benchmarks")
+    }
     for path in sorted((ROOT / "docs").rglob("*.md")):
-        title, _, rest = path.read_text().partition("\n")
-        prose = re.sub(r"^```.*?^```$", "", rest, flags=re.MULTILINE | re.DOTALL)
-        paragraph = next((p for p in prose.split("\n\n") if re.match(r"\s*[A-Z`]", p)), "")
-        sentence = re.split(r"(?<=[.!?:])\s", " ".join(paragraph.split()), maxsplit=1)[0].rstrip(".:")
-        name = path.relative_to(ROOT)
-        rows.append(f"| [{name}]({name}) | **{title.lstrip('# ')}**: {sentence} |")
-    rows.append("| [ARCHITECTURE.md](ARCHITECTURE.md) | **Architecture**: layers and request paths |")
-    rows.append("| [CHANGELOG.md](CHANGELOG.md) | **Changelog**: what is new |")
-    return "\n".join(["| | |", "|---|---|", *rows]) + "\n"
+        title = path.read_text().partition("\n")[0].lstrip("# ")
+        # The runbook is outside its section because released output and deployed alerts link to its path.
+        section = "operations" if path.name == "runbook.md" else path.parent.name
+        sections[section].append(f"[{title}]({path.relative_to(ROOT)})")
+    rows = [f"| {name.capitalize()} | {' · '.join(links)} |" for name, links in sections.items()]
+    return "\n".join(["| Section | Pages |", "|---|---|", *rows]) + "\n"
 
 
 def runbook() -> str:

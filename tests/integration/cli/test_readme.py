@@ -1,4 +1,4 @@
-"""The commands and the program of README.md do what it says."""
+"""The commands and programs in the README and the tutorial work as shown."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from tests.support.commands import environment
 
 ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
-ELSEWHERE = {"make demo", "make test", "flyq dev"}
-"""Commands that have their own tests."""
+TUTORIAL = (ROOT / "docs" / "guides" / "tutorial.md").read_text()
 CLUSTER = "Three brokers\n"
 """The section whose commands run one after the other in one shell."""
 MARK = "-- end of a command:"
@@ -53,14 +52,17 @@ def console_steps(text: str) -> list[tuple[str, str]]:
 
 
 def test_the_commands(shell: dict[str, str], tmp_path: Path) -> None:
-    text = "".join(part for part in README.split("\n### ") if not part.startswith(CLUSTER))
-    steps = [step for step in console_steps(text) if step[0] not in ELSEWHERE]
+    text = "".join(part for part in TUTORIAL.split("\n## ") if not part.startswith(CLUSTER))
+    steps = console_steps(README + text)
     assert len(steps) >= 8
     for command, output in steps:
         done = subprocess.run(
             ["bash", "-c", command], capture_output=True, text=True, env=shell, cwd=tmp_path, timeout=60, check=False
         )
         assert (done.returncode, done.stdout, done.stderr) == (0, output, ""), command
+    program = PROGRAMS[2].replace("localhost:7171", shell["FLYQ_BOOTSTRAP_SERVERS"])
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "b'customer-7' b'third'\n", "")
 
 
 def outline(text: str) -> list[str]:
@@ -71,7 +73,7 @@ def outline(text: str) -> list[str]:
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="deploy/cluster.sh needs Linux")
 def test_the_cluster(path: str, tmp_path: Path) -> None:
-    [text] = [part for part in re.split(r"\n##+ ", README) if part.startswith(CLUSTER)]
+    [text] = [part for part in re.split(r"\n##+ ", TUTORIAL) if part.startswith(CLUSTER)]
     steps = console_steps(text)
     assert {"deploy/cluster.sh up", "deploy/cluster.sh kill 2", "deploy/cluster.sh down"} <= {step[0] for step in steps}
     (tmp_path / "deploy").symlink_to(ROOT / "deploy")
@@ -95,8 +97,7 @@ def test_the_cluster(path: str, tmp_path: Path) -> None:
         assert spoken == [re.sub(r" - - -$", " - 0 -", line) for line in outline(output)], (command, found)
 
 
-PROGRAMS: list[str] = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
-"""With asyncio, and without."""
+PROGRAMS: list[str] = re.findall(r"^```python\n(.*?)^```", TUTORIAL + README, re.MULTILINE | re.DOTALL)
 
 
 def test_the_program(shell: dict[str, str], tmp_path: Path) -> None:
@@ -129,7 +130,7 @@ def test_the_table_of_documents_is_prose() -> None:
     assert "```" not in table
 
 
-@pytest.mark.parametrize("program", PROGRAMS, ids=["asyncio", "threads"])
+@pytest.mark.parametrize("program", PROGRAMS, ids=["asyncio", "threads", "readme"])
 def test_the_program_is_typed(tmp_path: Path, program: str) -> None:
     script = tmp_path / "program.py"
     script.write_text(program)
@@ -141,11 +142,11 @@ def test_the_program_is_typed(tmp_path: Path, program: str) -> None:
 
 
 def test_a_newcomer_meets_what_there_is() -> None:
-    beginning = README.partition("### Three brokers")[0]
+    beginning = TUTORIAL.partition("## Three brokers")[0]
     for name in ("flyq tail", "--where", "index.secondary", "flyq admin indexes", "flyq exporter", ".backwards("):
         assert name in beginning
 
 
 def test_every_folder_it_speaks_of_is_there() -> None:
-    for name in re.findall(r"`make (\w+)", README):
+    for name in re.findall(r"(?m)(?:`|^)make ([\w-]+)", README):
         assert re.search(rf"^{name}:", (ROOT / "Makefile").read_text(), re.MULTILINE), name
