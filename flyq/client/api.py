@@ -195,7 +195,36 @@ class Client:
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
     ) -> Consumer:
-        """Create a consumer. `help(Client.consumer)` describes the arguments."""
+        """Create a consumer. Without topics or partitions, it reads nothing until `assign`.
+
+        Args:
+            *topics: The topics to read. Members of a group share their partitions.
+            partitions: Partitions to assign manually. With `group_id`, the consumer commits but does not join.
+            group_id: The consumer group.
+            group_instance_id: The ID for static membership.
+            partition_assignment_strategy: An assignor name. The default is the group's.
+            max_poll_interval_ms: How long a member may process records before it loses its partitions.
+            enable_auto_commit: Commit processed records periodically.
+            auto_commit_interval_ms: The interval between automatic commits.
+            listener: A `RebalanceListener`.
+            auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
+                `None` is like `"latest"`, except that an existing group does not skip records.
+            fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
+            fetch_min_bytes: The amount of data that completes a fetch early.
+            fetch_max_bytes: The size limit of a fetch response.
+            max_partition_fetch_bytes: The size limit per partition in a fetch response.
+            prefetch_bytes: The size of the buffer for fetched records.
+            max_poll_records: The default `max_records` of `getmany` and `batches`.
+            max_decompressed_bytes: The size limit of a decompressed batch.
+            check_crcs: Verify the checksum of each batch.
+
+        Returns:
+            The consumer, which is a context manager.
+
+        Raises:
+            UsageError: A setting is invalid or requires `group_id`.
+            ClientClosed: The client is closed.
+        """
         if any(not isinstance(topic, str) for topic in topics):
             raise UsageError("topics must be strings; pass partitions as partitions=[TopicPartition(...)]")
         settings = ConsumerSettings(
@@ -229,38 +258,6 @@ class Client:
         self._consumers = [c for c in self._consumers if not c.is_closed]
         self._consumers.append(consumer)
         return consumer
-
-    # Assigned here because the function length limit includes docstrings.
-    consumer.__doc__ = """Create a consumer. Without topics or partitions, it reads nothing until `assign`.
-
-        Args:
-            *topics: The topics to read. Members of a group share their partitions.
-            partitions: Partitions to assign manually. With `group_id`, the consumer commits but does not join.
-            group_id: The consumer group.
-            group_instance_id: The ID for static membership.
-            partition_assignment_strategy: An assignor name. The default is the group's.
-            max_poll_interval_ms: How long a member may process records before it loses its partitions.
-            enable_auto_commit: Commit processed records periodically.
-            auto_commit_interval_ms: The interval between automatic commits.
-            listener: A `RebalanceListener`.
-            auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
-                `None` is like `"latest"`, except that an existing group does not skip records.
-            fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
-            fetch_min_bytes: The amount of data that completes a fetch early.
-            fetch_max_bytes: The size limit of a fetch response.
-            max_partition_fetch_bytes: The size limit per partition in a fetch response.
-            prefetch_bytes: The size of the buffer for fetched records.
-            max_poll_records: The default `max_records` of `getmany` and `batches`.
-            max_decompressed_bytes: The size limit of a decompressed batch.
-            check_crcs: Verify the checksum of each batch.
-
-        Returns:
-            The consumer, which is a context manager.
-
-        Raises:
-            UsageError: A setting is invalid or requires `group_id`.
-            ClientClosed: The client is closed.
-        """
 
     async def lookup(
         self,

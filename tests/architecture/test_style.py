@@ -19,11 +19,12 @@ def name_of(module: Path) -> str:
 
 
 def functions(tree: ast.AST) -> Iterator[tuple[str, int]]:
-    """(name, lines from the signature to the end, decorators left out) of every function."""
+    """(name, lines from the signature to the end, without decorators and docstring) of every function."""
     for node in ast.walk(tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             assert node.end_lineno is not None
-            yield node.name, node.end_lineno - node.lineno + 1
+            docstring = node.body[0].end_lineno - node.body[0].lineno + 1 if ast.get_docstring(node) else 0
+            yield node.name, node.end_lineno - node.lineno + 1 - docstring
 
 
 @pytest.mark.parametrize("module", MODULES, ids=name_of)
@@ -46,4 +47,4 @@ def test_nothing_is_left_for_later(module: Path) -> None:
 
 
 def test_the_function_counter_counts() -> None:
-    assert list(functions(ast.parse("@a\n@b\ndef f():\n    pass\n    pass\n"))) == [("f", 3)]
+    assert list(functions(ast.parse("@a\n@b\ndef f():\n    '''a\n    b'''\n    pass\n    pass\n"))) == [("f", 3)]

@@ -354,7 +354,11 @@ async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any,
 
 @pytest.mark.parametrize(
     ("configs", "told_of"),
-    [({}, "no cluster-wide configuration change"), ({"retention.m": "1"}, "retention.ms"), ({"index.strategy": "nosuch"}, "index.strategy")],
+    [
+        ({}, "no cluster-wide configuration change"),
+        ({"retention.m": "1"}, "retention.ms"),
+        ({"index.strategy": "nosuch"}, "index.strategy"),
+    ],
 )
 async def test_wrong_configurations(cluster: MetadataCluster, ask: Any, configs: dict[str, str], told_of: str) -> None:
     with pytest.raises(e.InvalidConfig, match=told_of):
