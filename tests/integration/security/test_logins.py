@@ -191,4 +191,6 @@ async def test_a_connection_belongs_to_one_user(secure: Any) -> None:
     connection, client, first = await begin(secure)
     client.check(await say(connection, client.final(first)))
     other = ScramClient("anna", anna.password, NONCE, endpoint_binding(connection.certificate or b""))
-    assert "User:admin's" in await refused(connection, other.final(await say(connection, other.first())))
+    assert "already authenticated as User:admin" in await refused(
+        connection, other.final(await say(connection, other.first()))
+    )

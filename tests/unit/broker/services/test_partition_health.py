@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.broker.services.admin.partition_health import (
+from flyq.broker.services.partition_health import (
     FOLLOWER_LAG,
     LAG_SECONDS,
     LEADERLESS,
