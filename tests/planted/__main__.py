@@ -1,10 +1,8 @@
-"""Plant every breakage in a copy of the source, one at a time; a simulation must find each in time:
+"""Apply each planted bug to a copy of the source, and check that a simulation finds it in time:
 
     python -m tests.planted --minutes 10 [--first SEED] [--only WORDS] [--write]
 
-The first seed is taken from the clock, so nobody has run the seeds before. Prints for each breakage what found it, the
-seed and the seconds; `--write` puts that into `docs/internals/fault-testing.md`. Exit code 1 if one was not found, or
-if the seed fails without the breakage too.
+The first seed comes from the clock. The exit code is 1 if a bug is not found, or if its seed also fails without it.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ import argparse
 import sys
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 
 from tests.planted.hunt import Found, NotFound, hunt
@@ -29,8 +27,11 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=int(time.time()) * 1000, help="the first seed")
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--only", default="", help="names that hold this")
-    which.add_argument("--write", action="store_true", help="the results into docs/internals/fault-testing.md")
+    which.add_argument("--write", action="store_true", help="only update the table in docs/internals/fault-testing.md")
     options = parser.parse_args()
+    if options.write:
+        DOCUMENT.write_text(replaced(DOCUMENT.read_text(), "planted bugs", table(breakages())))
+        return 0
     chosen = [breakage for breakage in breakages() if options.only in breakage.name]
     print(f"{len(chosen)} breakages, seeds from {options.first} on", flush=True)
     found: dict[str, Found] = {}
@@ -50,24 +51,13 @@ def main() -> int:
         f"planted: {len(found)} of {len(chosen)} found, the slowest in {slowest:.0f} s; "
         f"missed: {', '.join(missed) or 'none'}"
     )
-    if options.write:
-        DOCUMENT.write_text(replaced(DOCUMENT.read_text(), "planted bugs", table(chosen, found, options.first)))
     return 1 if missed or not chosen else 0
 
 
-def table(chosen: Sequence[Breakage], found: Mapping[str, Found], first: int) -> str:
-    """The results for people."""
-    rows = [
-        f"Seeds from {first} on, on one processor:",
-        "",
-        "| bug | found by | seeds | seconds |",
-        "|---|---|---|---|",
-    ]
-    for breakage in chosen:
-        one = found.get(breakage.name)
-        figures = f"{one.seeds} | {one.seconds:.1f}" if one else "not found | "
-        rows.append(f"| `{breakage.name}`: {breakage.what} | {breakage.simulation} | {figures} |")
-    return "\n".join(rows)
+def table(bugs: Iterable[Breakage]) -> str:
+    """Return a Markdown table of the bugs and the simulations that find them."""
+    rows = [f"| `{bug.name}`: {bug.what} | {bug.simulation} |" for bug in bugs]
+    return "\n".join(["| Bug | Found by |", "|---|---|", *rows])
 
 
 if __name__ == "__main__":

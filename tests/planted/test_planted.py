@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +10,7 @@ from random import Random
 import pytest
 
 from tests.planted import hunt
-from tests.planted.__main__ import DOCUMENT
+from tests.planted.__main__ import DOCUMENT, table
 from tests.planted.patches import PatchOutdated, breakages, broken, parse
 from tests.support.seed import FIRST, SEED
 
@@ -49,8 +48,7 @@ def test_every_breakage_fits_and_can_run(tmp_path: Path) -> None:
 
 
 def test_the_document_tells_of_each() -> None:
-    told = re.findall(r"^\| `([a-z-]+)`: (.*?) \|", DOCUMENT.read_text(), re.MULTILINE)
-    assert told == [(one.name, one.what) for one in ALL.values()], "run make planted ARGS=--write"
+    assert f"{table(ALL.values())}\n\n" in DOCUMENT.read_text(), "run make planted ARGS=--write"
 
 
 def test_a_place_that_has_changed_is_refused() -> None:
