@@ -1,4 +1,4 @@
-"""The layers of DESIGN 3, and which modules may touch the machine."""
+"""The layers of ARCHITECTURE.md, and which modules may touch the machine."""
 
 from __future__ import annotations
 

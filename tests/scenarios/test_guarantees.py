@@ -1,4 +1,4 @@
-"""Each row of docs/reference/guarantees.md about loss, as a story over the shipped machines (REPLICATION S6); see
+"""Each row of docs/reference/guarantees.md about loss, as a story over the shipped machines (S6); see
 `driver`.
 
 An acknowledged record is `a`, `b` ...; what the row allows to be lost is `x`.

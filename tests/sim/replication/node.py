@@ -1,7 +1,7 @@
 """A simulated broker: the shipped machines and logs in a small deterministic shell, on its own simulated disk.
 
 The shell does what the real one does with threads and sockets: starts in the order of B1, carries out steps, sends
-frames, proposes commands. It decides nothing that REPLICATION decides.
+frames, proposes commands. It makes no protocol decisions.
 """
 
 from __future__ import annotations

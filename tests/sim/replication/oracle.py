@@ -1,4 +1,4 @@
-"""What must hold, written from the text of REPLICATION 10 alone: it sees logs as batches, metadata as committed,
+"""The oracle, written from docs/internals/invariants.md alone: it sees logs as batches, metadata as committed,
 answers as clients do, disks as bytes, and never asks a machine what it thinks is right.
 
 The cheap checks run after every step for what the step touched; `deep` runs every so often and at the end.

@@ -1,4 +1,4 @@
-"""What commands do (REPLICATION M1, M5, M7): decisions, refusals, and that nothing else changes the image."""
+"""What commands do (M1, M5, M7): decisions, refusals, and that nothing else changes the image."""
 
 from __future__ import annotations
 
