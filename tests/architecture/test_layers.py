@@ -94,12 +94,10 @@ def test_only_one_module_imports_pysyncobj() -> None:
 def test_broken_imports_are_found(tmp_path: Path) -> None:
     """The contracts are not vacuous: a module that breaks one is reported."""
     package = tmp_path / "flyq"
-    for folder in (ROOT / "flyq").iterdir():
-        if (folder / "__init__.py").exists():
-            (package / folder.name).mkdir(parents=True)
-            (package / folder.name / "__init__.py").write_text("")
-    (package / "__init__.py").write_text("")
-    (package / "__main__.py").write_text("")
+    for module in MODULES:
+        empty = tmp_path / module.relative_to(ROOT)
+        empty.parent.mkdir(parents=True, exist_ok=True)
+        empty.touch()
     (package / "model" / "bad.py").write_text("import flyq.storage\n")
     (tmp_path / "pyproject.toml").write_text((ROOT / "pyproject.toml").read_text())
     lint = Path(sys.executable).parent / "lint-imports"
