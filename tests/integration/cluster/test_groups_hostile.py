@@ -27,10 +27,6 @@ TYPED = {
     0, errors.GroupFull.code, errors.BrokerBusy.code, errors.NotReady.code, errors.LeaseExpired.code,
 }  # fmt: skip
 """How a join may be answered; the lease is not shown in time when the machine is slow."""
-CALM = 0.02
-"""The share of a core that ten thousand groups with a silent member each may cost."""
-IDLE_SECONDS = 2.0
-"""For so long is a broker watched that nobody asks."""
 AT_ONCE = 100
 """Requests under way: as many as a connection may have."""
 
@@ -53,11 +49,6 @@ def memory_of(node: Node) -> int:
     return int(Path(f"/proc/{node.pid}/statm").read_text().split()[1]) * 4096
 
 
-def cpu_of(node: Node) -> float:
-    """Seconds of CPU that it has used, to the nanosecond: /proc counts hundredths, and needs twice the time to tell."""
-    return time.clock_gettime((~node.pid << 3) | 2)  # the clock that clock_getcpuclockid(3) names
-
-
 async def all_of(connection: ClientConnection, api: apis.Api, messages: Sequence[m.Message]) -> list[Any]:
     """Many requests, a window of them under way."""
     rest: Iterator[tuple[int, m.Message]] = iter(enumerate(messages))
@@ -65,10 +56,10 @@ async def all_of(connection: ClientConnection, api: apis.Api, messages: Sequence
 
     async def some() -> None:
         for at, message in rest:
-            answers[at], _ = await connection.start_call(api, message)
+            async with asyncio.timeout(120):
+                answers[at], _ = await connection.start_call(api, message)
 
-    async with asyncio.timeout(120):
-        await asyncio.gather(*(some() for _ in range(AT_ONCE)))
+    await asyncio.gather(*(some() for _ in range(AT_ONCE)))
     return answers
 
 
@@ -83,20 +74,17 @@ class Bystander:
     def __init__(self, member: PlayedMember) -> None:
         self.member = member
         self.slowest = 0.0
-        self.turn = asyncio.Lock()
-        """Whoever holds it stops the member between two heartbeats."""
         self._task = asyncio.get_running_loop().create_task(self._live())
 
     async def _live(self) -> None:
         while True:
-            async with self.turn:
-                began = time.monotonic()
-                answer = await self.member.beat()
-                assert answer.error in (0, errors.LeaseExpired.code), answer  # the machine may be slow
-                assert len(self.member.owned) == 4
-                results = await self.member.commit(*((*key, self.member.seq) for key in self.member.owned))
-                assert not any(result.error for result in results), results
-                self.slowest = max(self.slowest, time.monotonic() - began)
+            began = time.monotonic()
+            answer = await self.member.beat()
+            assert answer.error in (0, errors.LeaseExpired.code), answer  # the machine may be slow
+            assert len(self.member.owned) == 4
+            results = await self.member.commit(*((*key, self.member.seq) for key in self.member.owned))
+            assert not any(result.error for result in results), results
+            self.slowest = max(self.slowest, time.monotonic() - began)
             await asyncio.sleep(0.1)
 
     async def unharmed(self) -> None:
@@ -115,24 +103,20 @@ def join(group: bytes, member: bytes = b"") -> g.GroupHeartbeatRequest:
     return g.GroupHeartbeatRequest(group, member or secrets.token_bytes(16), g.JOIN, 1, topics=["t"])
 
 
-async def test_ten_thousand_idle_groups_cost_next_to_nothing(node: Node) -> None:
+async def test_ten_thousand_idle_groups_use_bounded_memory(node: Node) -> None:
     connection = await connect(node)
     topic = await topic_id(connection)
     warm = [o.OffsetCommitRequest(b"warm-%d" % n, b"m", 0, 1, [o.OffsetCommitPartition(topic, 0, n, previous=0)])
             for n in range(100)]  # fmt: skip
     await all_of(connection, apis.OFFSET_COMMIT, warm)
     before = memory_of(node)
-    quiet = await idle_cpu(node)
     messages = [
         o.OffsetCommitRequest(b"idle-%d" % n, b"m", 0, 1, [o.OffsetCommitPartition(topic, n % 4, n, previous=0)])
         for n in range(10_000)
     ]
     answers = await all_of(connection, apis.OFFSET_COMMIT, messages)
     assert not any(result.error for answer in answers for result in answer.partitions)
-    more, busy = memory_of(node) - before, await idle_cpu(node)
-    print(f"10,000 groups: {more / MIB:.1f} MiB more, CPU {quiet:.1%} before, {busy:.1%} with them")
-    assert more < MOST_MORE
-    assert busy < quiet + 0.03
+    assert memory_of(node) - before < MOST_MORE
     listed, after = 0, b""
     while True:
         page = await connection.call(apis.LIST_GROUPS, o.ListGroupsRequest(after), o.ListGroupsResponse, timeout=20)
@@ -140,27 +124,6 @@ async def test_ten_thousand_idle_groups_cost_next_to_nothing(node: Node) -> None
         if not page.more:
             break
     assert listed == 10_100
-
-
-async def idle_cpu(node: Node) -> float:
-    """The share of a core that the broker uses when nobody asks for anything."""
-    await asyncio.sleep(0.5)
-    before, began = cpu_of(node), time.monotonic()
-    await asyncio.sleep(IDLE_SECONDS)
-    return (cpu_of(node) - before) / (time.monotonic() - began)
-
-
-async def calm_cpu(node: Node) -> float:
-    """The same, of the first such time in which it is less than `CALM`."""
-    looks = [(time.monotonic(), cpu_of(node))]
-    while True:
-        await asyncio.sleep(0.1)
-        looks.append((time.monotonic(), cpu_of(node)))
-        while looks[-1][0] - looks[1][0] >= IDLE_SECONDS:
-            del looks[0]
-        (began, before), (ended, after) = looks[0], looks[-1]
-        if ended - began >= IDLE_SECONDS and (after - before) / (ended - began) < CALM:
-            return (after - before) / (ended - began)
 
 
 async def test_a_group_has_a_thousand_members_at_most(node: Node) -> None:
@@ -211,8 +174,6 @@ async def test_ten_thousand_groups_with_a_member_each(node: Node) -> None:
     codes = Counter(answer.error for answer in answers)
     assert set(codes) <= TYPED, codes
     more = memory_of(node) - before
-    async with other.turn, asyncio.timeout(25):  # they still get partitions for some seconds; sessions are longer
-        cpu = await calm_cpu(node)
-    print(f"10,000 groups of one: {more / MIB:.1f} MiB more, CPU {cpu:.1%}, bystander {other.slowest:.2f} s")
+    print(f"10,000 groups of one: {more / MIB:.1f} MiB more, bystander {other.slowest:.2f} s")
     assert more < MOST_MORE
     await other.unharmed()

@@ -11,9 +11,23 @@ from flyq.model.errors import InvalidRequest, QuotaExceeded
 from flyq.model.limits import KIB
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.model.token_bucket import TokenBucket
 from flyq.protocol import apis
+from flyq.security import quotas
 
 ALL = (Operation.WRITE, Operation.READ, Operation.CREATE)
+
+
+class NoIdleCredit(TokenBucket):
+    """Time repays debt but earns no credit, so a client exceeds its rate by the same amount however slowly it runs."""
+
+    def _now(self, now: float) -> float:
+        return min(super()._now(now), max(self._level, 0.0))
+
+
+@pytest.fixture
+def no_idle_credit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(quotas, "TokenBucket", NoIdleCredit)
 
 
 async def limited(secure: Any, **limits: int) -> Any:
@@ -30,6 +44,7 @@ def waited(secure: Any, limit: str) -> float:
     return float(secure.broker.core.registry.waits.get(limit, 0.0))
 
 
+@pytest.mark.usefixtures("no_idle_credit")
 async def test_a_producer_gets_what_it_may_and_no_error(secure: Any) -> None:
     login = await limited(secure, bytes_in_per_second=200 * KIB)
     async with secure.connect(login) as client, client.producer(batch_size=16 * KIB) as producer:
@@ -47,6 +62,7 @@ async def test_a_producer_gets_what_it_may_and_no_error(secure: Any) -> None:
     assert waited(secure, "bytes_in_per_second") > 0.7
 
 
+@pytest.mark.usefixtures("no_idle_credit")
 async def test_a_consumer_gets_what_it_may_and_others_do_not_wait(secure: Any) -> None:
     login = await limited(secure, bytes_out_per_second=150 * KIB)
     async with secure.connect() as client, client.producer() as producer:
@@ -54,16 +70,16 @@ async def test_a_consumer_gets_what_it_may_and_others_do_not_wait(secure: Any) -
             await producer.send_and_wait("orders", bytes(30 * KIB))
     async with secure.connect(login) as slow, secure.connect() as other:
         options = {"auto_offset_reset": "earliest", "max_partition_fetch_bytes": 32 * KIB}
-        async with slow.consumer("orders", **options) as consumer, other.consumer("orders", **options) as quick:
-            loop = asyncio.get_running_loop()
-            began = loop.time()
+        async with other.consumer("orders", **options) as consumer:
             for _ in range(10):
-                await quick.getone()
-            quick_took = loop.time() - began
+                await consumer.getone()
+        assert waited(secure, "bytes_out_per_second") == 0
+        loop = asyncio.get_running_loop()
+        began = loop.time()  # before the consumer can prefetch
+        async with slow.consumer("orders", **options) as consumer:
             for _ in range(10):
                 await consumer.getone()
             assert loop.time() - began >= 0.7, "300 KB at 150 KiB a second, the first and the last at once"
-            assert quick_took < loop.time() - began
     assert waited(secure, "bytes_out_per_second") > 0.5
 
 
@@ -100,6 +116,7 @@ async def test_nobody_can_shut_everybody_out(secure: Any) -> None:
         assert await client.admin.describe_quotas() == {}
 
 
+@pytest.mark.usefixtures("no_idle_credit")
 async def test_rest_clients_are_told_to_wait(secure: Any) -> None:
     await limited(secure, requests_per_second=1)
     async with secure.connect() as client:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from typing import Any
 
 import pytest
@@ -18,7 +20,15 @@ from flyq.metadata.commands.commands import (
     RegisterBroker,
     encode_command,
 )
-from flyq.metadata.commands.group_commands import CreateOffsetsTopic, RemoveMember, SetGroup, SetMember
+from flyq.metadata.commands.group_commands import (
+    Commit,
+    CommitOffsets,
+    CommittedOffset,
+    CreateOffsetsTopic,
+    RemoveMember,
+    SetGroup,
+    SetMember,
+)
 from flyq.metadata.image.delta import delta_between, groups_delta
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
@@ -436,6 +446,45 @@ def test_an_idle_coordinator_holds_nothing_of_idle_groups() -> None:
     assert bench.coordinator.active_groups == 0
     bench.settle(100)
     assert bench.coordinator._deadlines == []
+
+
+def lines_per_tick(bench: Bench) -> int:
+    """Count the lines of Python that one tick executes after all rebalances have finished."""
+    assert bench.coordinator is not None
+    bench.settle()
+    bench.settle()
+    lines = 0
+
+    def trace(frame: Any, event: str, argument: Any) -> Any:
+        nonlocal lines
+        lines += event == "line"
+        return trace
+
+    gc.collect()  # finalizers must not run while lines are counted
+    previous = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        bench.coordinator.tick(bench.moment())
+    finally:
+        sys.settrace(previous)
+    return lines
+
+
+@pytest.mark.parametrize("with_member", [False, True])
+def test_idle_groups_add_no_work_to_a_tick(with_member: bool) -> None:
+    bench = Bench()
+    bench.joined(b"m")
+    before = lines_per_tick(bench)
+    for number in range(200):
+        group = b"idle-%d" % number
+        if with_member:
+            bench.beat(b"m", group=group)
+        else:
+            offsets = [CommittedOffset(bench.topic, 0, 1, previous=0)]
+            bench.apply(CommitOffsets([Commit(group, b"m", 0, 1, bench.moment().wall_ms, offsets)]))
+    assert lines_per_tick(bench) == before > 0
+    assert bench.machine.image.groups is not None
+    assert len(bench.machine.image.groups.partitions[0].groups) == 201
 
 
 def test_storms_cost_their_own_group_only() -> None:

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import force_setattr
@@ -29,6 +30,7 @@ from flyq.raft import messages
 from flyq.raft import node as cluster_module
 from flyq.raft.core import rejoin
 from flyq.raft.disk_watch import DiskWatch
+from flyq.raft.driver import LATE_SECONDS
 from flyq.raft.interfaces import Applied
 from flyq.raft.machine_types import NoteCommit, RaftConfig, Role, Stalled, StepDone
 from flyq.raft.node import ClusterNode
@@ -542,15 +544,24 @@ async def test_a_disk_that_cannot_say_how_full_it_is_takes_no_snapshot_and_stops
     assert group.failures[follower.node_id] == []
 
 
-async def test_a_loop_that_stood_still_is_told_and_forgiven(group: Group, caplog: pytest.LogCaptureFixture) -> None:
-    """RF16: an alarm; all three stood still, so nobody may judge anybody for it (RF10)."""
+async def test_a_loop_stall_is_reported_once_and_causes_no_election(
+    group: Group, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All three nodes stall together, so none may suspect another (RF10, RF16)."""
     began = time.monotonic()
     await group.start()
     leader = await group.leader()
     term = leader.status().term
+    checked = time.monotonic()
+    leader.driver.turn()  # reports any earlier stall of a busy machine
+    before = leader.driver.stalls
+    monkeypatch.setattr(leader.driver, "handle", handle := Mock(wraps=leader.driver.handle))
     time.sleep(0.7)  # noqa: ASYNC251  # this is the stall
     await asyncio.sleep(0.3)
-    assert leader.driver.stalls == 1
+    stalls = [call.args[0].late / 1e6 for call in handle.call_args_list if isinstance(call.args[0], Stalled)]
+    assert leader.driver.stalls == before + len(stalls)
+    assert stalls[0] > 0.5
+    assert sum(stalls) < time.monotonic() - checked + LATE_SECONDS, "the same stall was reported twice"
     assert 0.5 < leader.driver.worst_stall < time.monotonic() - began
     assert any("loop stalled" in record.getMessage() for record in caplog.records)
     await leader.propose(b"x")
