@@ -44,7 +44,7 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
         "indexes.json": _json([{"broker": broker, **info} for broker, info in whole["indexes"]]),
         "health.json": _json(_health(facts)),
         "versions.json": _json(_versions(facts)),
-        "failed_checks.json": _json(whole["failed_checks"]),
+        "not_told.json": _json(whole["failed_checks"]),  # released name; scripts may read it
     }
     return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}
 

@@ -318,6 +318,15 @@ def test_what_a_bundle_holds() -> None:
     assert json.loads(found["versions.json"])["brokers"]["1"]["version"] == "0.1.0"
 
 
+def test_a_bundle_keeps_the_released_file_names() -> None:
+    facts = told()
+    facts.failed_checks = {"groups": "timed out"}
+    found = bundle.files(facts, [])
+    names = "addresses brokers cluster compaction configs findings groups health indexes not_told partitions raft"
+    assert {f"{name}.json" for name in (*names.split(), "topics", "versions")} <= set(found)
+    assert json.loads(found["not_told.json"]) == {"groups": "timed out"}
+
+
 def test_a_bundle_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bundle, "MOST_OF_A_FILE", 1000)
     monkeypatch.setattr(bundle, "MOST_IN_ALL", 2500)
