@@ -33,9 +33,9 @@ async def test_a_minority_alone_says_why_and_serves_nothing(cluster: ProcessClus
             await node.kill()
 
         async def says_why() -> bool:
-            return any("metadata" in reason for reason in await alone.reasons())
+            return any("no controller is elected" in reason for reason in await alone.reasons())
 
-        await cluster.until(says_why, "the one that is left says that nobody leads the metadata")
+        await cluster.until(says_why, "the remaining broker reports that there is no controller")
         command = [sys.executable, "-m", "flyq", "admin", "partitions", "list", "-b", alone.address]
 
         async def is_told() -> bool:

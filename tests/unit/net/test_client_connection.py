@@ -137,7 +137,7 @@ async def test_an_answer_that_does_not_fit_fails_its_call_only() -> None:
     right = pack_frame(Kind.RESPONSE, 1, 1, 3, encode_message(MetadataResponse("c", 2, None, [], [])))
     async with server(OPEN, [GREETING, wrong, right]) as port:
         client = await ClientConnection.open("127.0.0.1", port)
-        with pytest.raises(Exception, match="does not fit"):
+        with pytest.raises(Exception, match="not a valid MetadataResponse"):
             await client.start_call(apis.METADATA, MetadataRequest())
         await client.start_call(apis.METADATA, MetadataRequest())
         await client.aclose()
