@@ -44,7 +44,7 @@ class Node(NamedTuple):
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that nobody listens on. All are held until the last is found, so that none comes twice."""
+    """Free ports on 127.0.0.1. All are held until the last is found, so that none comes twice."""
     held: list[socket.socket] = []
     try:
         for port in random.sample(range(LOWEST, HIGHEST), 50 * count):

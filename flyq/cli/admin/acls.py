@@ -122,7 +122,7 @@ def list_acls(target: Target, principals: tuple[str, ...], form: str) -> int:
     )
     emit(form, {"enforced": enforced, "acls": rows}, rows, columns)
     if form != JSON and not enforced:
-        print("Rules are not enforced in this cluster: everybody may do everything.")
+        print("ACLs are not enforced in this cluster: all operations are allowed.")
     return 0
 
 

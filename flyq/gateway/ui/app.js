@@ -102,7 +102,7 @@ async function show() {
   const [path, query] = where();
   const known = PAGES.find(([name]) => name === (path[0] ?? "")) ?? PAGES[0];
   const module = await import(`./pages/${path.length > 1 && INNER[known[0]] ? INNER[known[0]] : known[2]}.js`);
-  if (mine !== turn) return; // somebody went on while it was loaded
+  if (mine !== turn) return; // the user navigated away during loading
   const moved = Boolean(page);
   page?.close();
   page = new Page(path, query);

@@ -38,7 +38,7 @@ export const micros = (us) => us === null || us < 0 ? "–" : duration(us / 1000
 
 const two = (number) => String(number).padStart(2, "0");
 
-/** The clock of whoever looks: time alone today, with the date else, or always (`full`). */
+/** Format in local time. The date is omitted for today unless `full` is set. */
 export function clock(ms, { fine = false, full = false } = {}) {
   if (ms === null || ms === undefined || ms < 0) return "–";
   const at = new Date(ms);

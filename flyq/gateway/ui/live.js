@@ -7,7 +7,7 @@ export async function get(path) {
   return body;
 }
 
-/** All pages of a list: `key` names it in the answers. */
+/** All pages of a list: `key` names it in the responses. */
 export async function getAll(path, key, most = 100_000) {
   const found = [];
   for (let after = ""; found.length < most;) {

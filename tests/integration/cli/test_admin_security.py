@@ -104,7 +104,7 @@ def test_rules(flyq: Flyq, user: str, topic: str) -> None:
     assert {(row["operation"], row["name"]) for row in found} == {
         (operation, name) for operation in ("describe", "read") for name in (f"{topic}*", "a\\x20b\\xff")
     }
-    assert b"everybody may do everything" in flyq("admin", "acls", "list", principal).out
+    assert b"all operations are allowed" in flyq("admin", "acls", "list", principal).out
     assert flyq("admin", "acls", "delete", *rule, "-y").out == b"4 rules deleted, 0 were not there\n"
     assert flyq("admin", "acls", "create", principal, "-o", "read").code == 2
     assert (

@@ -76,7 +76,7 @@ class Question {
       field("Show", this.show), field("Partition", this.partition), parts, this.filters, special, h("button", { class: "button main", type: "submit" }, "Show"), more);
   }
 
-  /** Where the answer is; `cursor` of the page before. */
+  /** The request URL; `cursor` comes from the previous page. */
   path(cursor = "", limit = PAGE) {
     const query = new URLSearchParams();
     const set = (name, value) => value !== "" && query.set(name, value);
@@ -198,7 +198,7 @@ export default async function messages(page) {
   let places = [];
   let turn = 0;
 
-  /** The command for what is shown, where somebody looks at it. */
+  /** The command for what is shown, if it is visible. */
   function tell() {
     if (!details.open) return;
     const [text, ...left] = question.command(records.body.children.length, places);

@@ -31,7 +31,7 @@ const INDEXES = [
   { title: "Gaps", of: (row) => (row.gap_count === 1 && row.stale_ms < SOON_MS ? [0] : [row.gap_count, row.gaps[0]?.reason]), draw: ([gaps, why]) => (gaps ? state("warn", `${count(gaps)}: ${why}`, why) : "none") },
 ];
 
-/** What is worth knowing of one partition, asked when somebody wants it. */
+/** Details of one partition, loaded on demand. */
 async function details(node, one) {
   const path = `/v1/topics/${encodeURIComponent(one.topic)}`;
   const from = one.partition ? `&after=${encodeURIComponent(`${one.topic}:${one.partition - 1}`)}` : "";

@@ -9,7 +9,7 @@ export const AT_ONCE = 60;
 /** Topics whose partitions fit one answer. */
 export const ROOM = 450;
 
-/** Names for one question, as long as their partitions fit the answer and the question a line. */
+/** Names for one request, limited by the response size and the URL length. */
 export function ask(rows) {
   let room = ROOM;
   let letters = 5000;
