@@ -63,7 +63,7 @@ class Child:
         """It runs no more."""
         return self._process.returncode is not None
 
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """The end of its log."""
         return Path(self._log.name).read_text(errors="replace")[-2000:]
 
@@ -81,7 +81,7 @@ class Child:
         except TimeoutError:
             reason = f"was not ready within {timeout:g} s"
         await self.kill()
-        raise RuntimeError(f"the process {reason}: {self.last_words()}")
+        raise RuntimeError(f"the process {reason}: {self.log_tail()}")
 
     async def wait(self) -> int:
         """Until it ends by itself. Returns the exit status."""

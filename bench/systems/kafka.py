@@ -77,7 +77,7 @@ class Kafka(System):
             config.write_text(server_properties(node, pairs, self.folder / str(node)))
             tool = await self._java(node, "kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(config))
             if await tool.wait():
-                raise RuntimeError(f"Kafka's storage cannot be formatted: {tool.last_words()}")
+                raise RuntimeError(f"Kafka's storage cannot be formatted: {tool.log_tail()}")
 
     async def launch(self, node: int) -> Child:
         return await self._java(node, *JVM, "kafka.Kafka", str(self.folder / f"{node}.properties"))

@@ -190,7 +190,7 @@ class System(ABC):
                 if not probe.connect_ex((host, int(port))):
                     return
             if self._children[node].ended or time.perf_counter() > deadline:
-                raise RuntimeError(f"{self.name} does not listen on {host}:{port}: {self._children[node].last_words()}")
+                raise RuntimeError(f"{self.name} does not listen on {host}:{port}: {self._children[node].log_tail()}")
             await asyncio.sleep(PAUSE)
 
     async def make_topic(self, partitions: int, durability: str = "") -> Topic:

@@ -10,7 +10,7 @@ from flyq.host.clock import Clock
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import StorageFull
-from flyq.storage.datadir.directory import read_folder_meta
+from flyq.storage.datadir.directory import read_directory_meta
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
@@ -33,7 +33,7 @@ def lock_with_room(fs: FileSystem, clock: Clock, settings: BrokerSettings, room:
 def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, LogManager]:
     cluster_id = settings.cluster_id
     if not cluster_id:
-        meta = read_folder_meta(fs, settings.data_dir)
+        meta = read_directory_meta(fs, settings.data_dir)
         cluster_id = meta.cluster_id if meta is not None else secrets.token_hex(8)
     budget = descriptor_budget(settings.open_segment_files)
     cache = FileCache(budget.reading, appending=budget.appending)

@@ -237,7 +237,7 @@ class BrokerCore:
             compactor=partitions.compactor,
             health=lambda: [reason.text for reason in not_healthy(self.facts())],
             follower_lag=partitions.directory.follower_lag,
-            when_flushed=partitions.shell.flushes.add if partitions.shell is not None else None,
+            when_flushed=partitions.driver.flushes.add if partitions.driver is not None else None,
             isolation=self._security.isolation,
         )
         return cluster, logs
@@ -249,7 +249,7 @@ class BrokerCore:
         cluster, logs = self._contexts(control_plane, partitions, groups)
         self._observation, lag = observe(
             logs,
-            groups.shell,
+            groups.driver,
             self.registry,
             partitions,
             control_plane,
@@ -264,7 +264,7 @@ class BrokerCore:
         self._history.start()
         auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
         self._services = BrokerServices(
-            cluster, logs, self._security.quotas, auditor, groups.shell, about, self._history
+            cluster, logs, self._security.quotas, auditor, groups.driver, about, self._history
         )
         self._pipeline = Pipeline(self._services, cluster, logs.answer_allowance, self.logins)
         waits = ServingWait(settings.broker_id, partitions, cluster.image)

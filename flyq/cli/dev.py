@@ -24,7 +24,7 @@ from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.serving import create_broker, serve_until_stopped
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.temporary import temporary_folder
+from flyq.host.temporary import temporary_directory
 from flyq.model.errors import ReadOnlyFolder, TopicExists, UsageError
 from flyq.model.names import check_topic_name
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
@@ -129,7 +129,7 @@ def _parse_topic(text: str) -> tuple[str, int]:
 def _data_folder(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[str]:
     """The folder to use; a temporary one goes with the end of the block."""
     if data_dir is None:
-        with temporary_folder("flyq-dev-") as folder:
+        with temporary_directory("flyq-dev-") as folder:
             yield folder
         return
     folder = os.path.abspath(data_dir)
@@ -137,7 +137,7 @@ def _data_folder(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[st
         fs = OsFileSystem()
         if entries_to_remove(fs, folder):
             confirm(f"Delete all topics and records in {folder}?", yes=yes)
-        empty_data_folder(fs, folder)
+        empty_data_directory(fs, folder)
     yield folder
 
 
@@ -166,7 +166,7 @@ def entries_to_remove(fs: FileSystem, folder: str) -> list[str]:
     return [name for name in names if name != LOCK]
 
 
-def empty_data_folder(fs: FileSystem, folder: str) -> None:
+def empty_data_directory(fs: FileSystem, folder: str) -> None:
     """Remove what FlyQ wrote in a data folder that no broker has open; fine when there is none.
 
     Raises as `entries_to_remove`, `DataFolderLocked` when a broker runs on it, `ReadOnlyFolder`.
@@ -174,7 +174,7 @@ def empty_data_folder(fs: FileSystem, folder: str) -> None:
     if not entries_to_remove(fs, folder) and not fs.exists(folder):
         return
     try:
-        lock = fs.lock_folder(folder)
+        lock = fs.lock_directory(folder)
         try:
             for name in entries_to_remove(fs, folder):  # as it is now that nobody else writes
                 if name != MARK:

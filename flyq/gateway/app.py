@@ -20,7 +20,7 @@ from flyq.gateway.origin import allowed_names, refusal
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response, json_response
-from flyq.gateway.rest.live import Live
+from flyq.gateway.rest.live import LiveStreams
 from flyq.gateway.rest.topics import Rest
 from flyq.gateway.slow_readers import check_response_budget
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
@@ -37,7 +37,7 @@ from flyq.model.errors import (
 from flyq.model.limits import KIB
 from flyq.net.listen import close_port, listen_addresses
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, open_door
+from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.authn.logins import Logins
 from flyq.security.tls.port_tls import PortTls
 from flyq.telemetry.exposition import CONTENT_TYPE, Snapshot
@@ -47,7 +47,7 @@ from flyq.version import __version__
 _log = logging.getLogger("flyq.gateway")
 
 MAX_HTTP_BODY = 64 * KIB
-"""Nothing here reads a body; a later door that does sets its own."""
+"""Nothing here reads a body; a handler that does must set its own limit."""
 BACKLOG = 1024
 HOME = "/ui/"
 """What people see first after their login."""
@@ -85,7 +85,7 @@ class Gateway:
         self._logins = logins
         self._who = HttpAuthenticator(logins) if logins is not None else None
         self._tls = tls
-        self.live = Live(registry, self._who.known) if self._who is not None else Live(registry)
+        self.live = LiveStreams(registry, self._who.known) if self._who is not None else LiveStreams(registry)
         self._runner: web.AppRunner | None = None
         self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
@@ -106,8 +106,10 @@ class Gateway:
 
         try:
             if self._tls is not None:
-                self._server = door = await open_door(host, port, BACKLOG, partial(_over_tls, self._tls, connection))
-                self.port = door.port
+                self._server = acceptor = await start_tls_acceptor(
+                    host, port, BACKLOG, partial(_over_tls, self._tls, connection)
+                )
+                self.port = acceptor.port
                 return
             addresses = await listen_addresses(host)
             # asyncio accepts `backlog` connections at once, before any can be refused. Keep that number small, and
@@ -201,11 +203,11 @@ class Gateway:
 
     async def _livez(self, request: web.Request) -> web.Response:
         facts = self._told(request)
-        return _judged(facts, health.not_alive(facts))
+        return _health_response(facts, health.not_alive(facts))
 
     async def _readyz(self, request: web.Request) -> web.Response:
         facts = self._told(request)
-        return _judged(facts, health.not_ready(facts))
+        return _health_response(facts, health.not_ready(facts))
 
     def _told(self, request: web.Request) -> health.HealthFacts:
         """Why a broker failed names files, and so topics."""
@@ -217,7 +219,7 @@ class Gateway:
     async def _healthz(self, request: web.Request) -> web.Response:
         """Its reasons name topics: in words they are for those who may know."""
         facts = self._facts()
-        return _judged(facts, health.not_healthy(facts), in_words=self._sees_cluster(request))
+        return _health_response(facts, health.not_healthy(facts), in_words=self._sees_cluster(request))
 
     def _sees_cluster(self, request: web.Request) -> bool:
         return self._logins is None or self._logins.sees_cluster(session_of(request))
@@ -233,8 +235,8 @@ class Gateway:
         """What the port has to tell. Upgraded connections are counted by who serves them."""
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
-        door = self._server if isinstance(self._server, TlsAcceptor) else None
-        handshakes = (door.done, door.failed, door.cut) if door else (0, 0, 0)
+        acceptor = self._server if isinstance(self._server, TlsAcceptor) else None
+        handshakes = (acceptor.done, acceptor.failed, acceptor.cut) if acceptor else (0, 0, 0)
         return [
             reading("flyq_tls_handshakes_total", list(zip(_HANDSHAKES, handshakes, strict=True))),
             reading("flyq_connections", [(("http",), http)]),
@@ -272,7 +274,7 @@ def _refused(request: web.Request, error: FlyqError) -> web.Response:
     return answer
 
 
-def _judged(facts: health.HealthFacts, reasons: list[health.Reason], *, in_words: bool = True) -> web.Response:
+def _health_response(facts: health.HealthFacts, reasons: list[health.Reason], *, in_words: bool = True) -> web.Response:
     body = {
         "status": "unhealthy" if reasons else "ok",
         "reasons": [reason.text for reason in reasons] if in_words else [],

@@ -150,7 +150,7 @@ class GatewayProtocol(RequestHandler):
         elif self._state is _State.HEAD:
             self._pass_head(data)
         else:
-            self._judge_start(data)
+            self._check_start(data)
 
     def hand_over(self) -> bytes | None:
         """Return the bytes received after the upgrade request, or None if the connection cannot be upgraded."""
@@ -168,7 +168,7 @@ class GatewayProtocol(RequestHandler):
             resp.force_close()
         return await super().finish_response(request, resp, start_time)
 
-    def _judge_start(self, data: bytes) -> None:
+    def _check_start(self, data: bytes) -> None:
         """The first bytes say who is there; a few may be too few."""
         self._kept += data
         start = bytes(self._kept)

@@ -39,7 +39,7 @@ class _NoResponse(web.StreamResponse):
 
 
 class Upgrade:
-    """The handler of the upgrade door."""
+    """Handle requests to upgrade to the native protocol."""
 
     def __init__(self, registry: ConnectionRegistry) -> None:
         self._registry = registry

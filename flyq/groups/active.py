@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Set
 
 from flyq.groups.assignors import ASSIGNORS, Assignment, Candidate
-from flyq.groups.members import AGAIN_SECONDS, Live
+from flyq.groups.members import AGAIN_SECONDS, ActiveMember
 from flyq.metadata.commands.group_commands import SetMember
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
@@ -31,7 +31,7 @@ class ActiveGroup:
     def __init__(self, group_id: bytes, state: GroupState, restless: set[bytes]) -> None:
         self.group_id = group_id
         self.state = state
-        self.live: dict[bytes, Live] = {}
+        self.live: dict[bytes, ActiveMember] = {}
         self.target: Assignment | None = None
         self.dirty_at: float | None = None
         self.unsettled: set[bytes] = set()
@@ -82,11 +82,11 @@ class ActiveGroup:
             return frozenset(member.assigned)
         return self.target.get(member.member_id, frozenset())
 
-    def told(self, member: MemberState, live: Live) -> frozenset[PartitionKey]:
+    def told(self, member: MemberState, live: ActiveMember) -> frozenset[PartitionKey]:
         """What it may go on with: assigned, wanted, and not given up already."""
         return frozenset(member.assigned.keys() & self.wanted(member)) - live.released(member)
 
-    def pending(self, member: MemberState, live: Live) -> bool:
+    def pending(self, member: MemberState, live: ActiveMember) -> bool:
         """Will it be told something else soon?"""
         wanted = self.wanted(member)
         return self.dirty_at is not None or len(wanted) != len(member.assigned) or bool(wanted - member.assigned.keys())
@@ -122,7 +122,7 @@ class ActiveGroup:
     def _at_target(self, member: MemberState) -> bool:
         return member.assigned.keys() == self.wanted(member)
 
-    def _step(self, member: MemberState, live: Live, leader_epoch: int) -> SetMember | None:
+    def _step(self, member: MemberState, live: ActiveMember, leader_epoch: int) -> SetMember | None:
         released = live.released(member)
         free = {key for key in self.wanted(member) if key not in self.state.owners}
         topics = live.topics if live.topics is not None and live.topics != member.topics else None

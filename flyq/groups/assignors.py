@@ -51,7 +51,7 @@ def assign_range(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> 
 
 def assign_uniform(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
     """Each partition in turn to whoever has the fewest; says nothing of what members have now."""
-    dealing = _Dealing(candidates)
+    dealing = _Balancer(candidates)
     for topic_id in sorted(topics):
         dealing.deal(topic_id, range(topics[topic_id]))
     return dealing.balanced(topics)
@@ -59,7 +59,7 @@ def assign_uniform(candidates: Sequence[Candidate], topics: Mapping[int, int]) -
 
 def assign_sticky(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
     """As even as `uniform`, and everybody keeps as much of what they have as that allows."""
-    dealing = _Dealing(candidates)
+    dealing = _Balancer(candidates)
     taken: set[PartitionKey] = set()
     for candidate in dealing.ordered:
         for key in sorted(candidate.assigned):
@@ -81,7 +81,7 @@ def _order(candidate: Candidate) -> tuple[bytes, bytes]:
     return candidate.name, candidate.member
 
 
-class _Dealing:
+class _Balancer:
     """Partitions go to whoever has the fewest, then from those with the most to those with two fewer or less."""
 
     def __init__(self, candidates: Sequence[Candidate]) -> None:

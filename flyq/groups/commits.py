@@ -51,16 +51,16 @@ class Done(NamedTuple):
     error: FlyqError | None = None
 
 
-class Committing:
+class CommitQueue:
     """See the module."""
 
     def __init__(self) -> None:
         self._number = 0
         self._held = 0
-        self._under_way: dict[int, tuple[list[tuple[Token, Commit]], int]] = {}
-        self._begin_anew()
+        self._in_flight: dict[int, tuple[list[tuple[Token, Commit]], int]] = {}
+        self._restart()
 
-    def _begin_anew(self) -> None:
+    def _restart(self) -> None:
         self._waiting: list[tuple[Token, Commit]] = []
         self._entries = self._bytes = 0
         self._since: float | None = None
@@ -70,7 +70,7 @@ class Committing:
         """When `take` has a command, if nothing more comes; earlier after `done` and `failed`."""
         if self._since is None or self._entries >= MOST_ENTRIES or self._bytes >= MOST_BYTES:
             return self._since
-        return self._since + (BUSY_SECONDS if self._under_way else LINGER_SECONDS)
+        return self._since + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)
 
     def add(self, token: Token, commit: Commit, now: float) -> None:
         """Gather it. Raises `BrokerBusy`, or `InvalidRequest` when it fits no command, by its size or its values."""
@@ -103,17 +103,17 @@ class Committing:
             part.append((token, commit))
             entries, size = entries + len(commit.offsets), size + more
         batches.append(self._begin(part, size))
-        self._begin_anew()
+        self._restart()
         return batches
 
     def _begin(self, part: list[tuple[Token, Commit]], size: int) -> Batch:
         self._number += 1
-        self._under_way[self._number] = part, size
+        self._in_flight[self._number] = part, size
         return Batch(self._number, CommitOffsets([commit for _, commit in part]))
 
     def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[Done]:
         """The command was applied with these `results` (its reply's)."""
-        part, size = self._under_way.pop(number)
+        part, size = self._in_flight.pop(number)
         self._held -= size
         return [
             Done(token, tuple(PartitionOutcome(_error(code), index) for code, index in found))
@@ -122,18 +122,18 @@ class Committing:
 
     def failed(self, number: int, error: FlyqError) -> list[Done]:
         """The command was refused, or nobody knows (`OutcomeUnknown`): its commits may be retried as they are (O1)."""
-        part, size = self._under_way.pop(number)
+        part, size = self._in_flight.pop(number)
         self._held -= size
         return [Done(token, (), error) for token, _ in part]
 
     def give_up(self) -> list[Done]:
         """The broker stops: all that has no answer gets one."""
         error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
-        unanswered = [token for part, _ in self._under_way.values() for token, _ in part]
+        unanswered = [token for part, _ in self._in_flight.values() for token, _ in part]
         unanswered += [token for token, _ in self._waiting]
-        self._under_way.clear()
+        self._in_flight.clear()
         self._held = 0
-        self._begin_anew()
+        self._restart()
         return [Done(token, (), error) for token in unanswered]
 
 

@@ -16,11 +16,11 @@ from flyq.groups.members import (
     AGAIN_SECONDS,
     NEVER,
     NEW_COORDINATOR_SECONDS,
-    Answer,
-    Joining,
-    Live,
+    ActiveMember,
+    MemberResponse,
     Moment,
     Output,
+    PendingMember,
     Propose,
     Token,
 )
@@ -83,7 +83,7 @@ class GroupCoordinator:
         self._led: dict[int, int] = {}
         self._groups: dict[bytes, ActiveGroup] = {}
         self._restless: set[bytes] = set()
-        self._joining: dict[Id, Joining] = {}
+        self._joining: dict[Id, PendingMember] = {}
         self._deadlines: list[tuple[float, bytes, bytes]] = []
         self._join_limiter = JoinRateLimiter()
         self._out: list[Output] = []
@@ -151,13 +151,13 @@ class GroupCoordinator:
             self._met(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
         group.disturb(moment.now)
 
-    def _met(self, group: ActiveGroup, member: MemberState, until: float) -> Live:
-        live = group.live[member.member_id] = Live(until)
+    def _met(self, group: ActiveGroup, member: MemberState, until: float) -> ActiveMember:
+        live = group.live[member.member_id] = ActiveMember(until)
         live.away = live.leaving = member.away
         self._plan(group.group_id, member.member_id, live, until)
         return live
 
-    def _plan(self, group_id: bytes, member_id: bytes, live: Live, due: float) -> None:
+    def _plan(self, group_id: bytes, member_id: bytes, live: ActiveMember, due: float) -> None:
         """Look at the member at `due`, unless it is looked at before. One deadline a member is true."""
         if due < live.planned:
             live.planned = due
@@ -233,7 +233,7 @@ class GroupCoordinator:
             self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
         group.disturb(moment.now)
 
-    def _went_away(self, group: ActiveGroup, member: MemberState, live: Live, moment: Moment) -> None:
+    def _went_away(self, group: ActiveGroup, member: MemberState, live: ActiveMember, moment: Moment) -> None:
         live.away = live.leaving = True
         live.until = moment.now + member.session_ms / 1000
         self._plan(group.group_id, member.member_id, live, live.until)
@@ -262,7 +262,7 @@ class GroupCoordinator:
         for command in group.steps(groups.partition_of(group.group_id).leader_epoch, moment.now):
             self._out.append(Propose(("set", group.group_id, command.member), command))
 
-    def _remove(self, group: ActiveGroup, member_id: bytes, live: Live, moment: Moment, *, away: bool) -> None:
+    def _remove(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, away: bool) -> None:
         """Propose it, again if metadata does not show it; from here on the member gets no good answer."""
         state = group.state.members.get(member_id)
         if state is None or moment.now - live.removed_at < AGAIN_SECONDS:
@@ -283,7 +283,7 @@ class GroupCoordinator:
         request: GroupHeartbeatRequest,
         group: ActiveGroup,
         state: MemberState,
-        live: Live,
+        live: ActiveMember,
         moment: Moment,
     ) -> None:
         """All is well: one more session, counted from now; the member counts from when it sent (O3)."""
@@ -310,7 +310,7 @@ class GroupCoordinator:
         response.progress = group.progress(state)
         self._reply(token, request, response)
 
-    def _answer_waiting(self, live: Live, error: FlyqError) -> None:
+    def _answer_waiting(self, live: ActiveMember, error: FlyqError) -> None:
         if live.waiting is not None:
             (token, request), live.waiting = live.waiting, None
             self._refuse(token, request, error)
@@ -323,7 +323,7 @@ class GroupCoordinator:
         groups = self._image.groups
         response.seq = request.seq
         response.leader_epoch = groups.partition_of(request.group).leader_epoch if groups is not None else 0
-        self._out.append(Answer(token, response))
+        self._out.append(MemberResponse(token, response))
 
     # -- heartbeats -----------------------------------------------------------------------------------------
 
@@ -378,7 +378,7 @@ class GroupCoordinator:
                 self._propose_join(request, client_id, host)
             return
         self._check_join(request, moment)
-        self._joining[known] = Joining(token, request, moment.now)
+        self._joining[known] = PendingMember(token, request, moment.now)
         self._propose_join(request, client_id, host)
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
@@ -413,7 +413,7 @@ class GroupCoordinator:
         self._out.append(Propose(("join", request.group, request.member), command))
 
     def _leave(
-        self, token: Token, request: GroupHeartbeatRequest, group: ActiveGroup, live: Live, moment: Moment
+        self, token: Token, request: GroupHeartbeatRequest, group: ActiveGroup, live: ActiveMember, moment: Moment
     ) -> None:
         """It is answered when metadata shows it."""
         if live.away:
@@ -432,7 +432,7 @@ class GroupCoordinator:
         request: GroupHeartbeatRequest,
         group: ActiveGroup,
         state: MemberState,
-        live: Live,
+        live: ActiveMember,
         moment: Moment,
     ) -> None:
         if live.going:
@@ -475,10 +475,10 @@ class GroupCoordinator:
             live = group.live.get(member_id) if group is not None else None
             if group is not None and live is not None and live.planned == due:
                 live.planned = NEVER
-                self._judge(group, member_id, live, moment)
+                self._check_member(group, member_id, live, moment)
                 self._plan(group_id, member_id, live, max(live.next_due(), moment.now + 0.01))
 
-    def _judge(self, group: ActiveGroup, member_id: bytes, live: Live, moment: Moment) -> None:
+    def _check_member(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment) -> None:
         if live.release_by is not None and moment.now >= live.release_by and not live.going:
             live.fenced = True
             group.disturb(moment.now)

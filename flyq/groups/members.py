@@ -29,7 +29,7 @@ class Moment(NamedTuple):
     lease: bool
 
 
-class Answer(NamedTuple):
+class MemberResponse(NamedTuple):
     """Send this."""
 
     token: Token
@@ -49,10 +49,10 @@ class Propose(NamedTuple):
         return self.key, self.command.leader_epoch, previous
 
 
-Output: TypeAlias = Answer | Propose
+Output: TypeAlias = MemberResponse | Propose
 
 
-class Joining:
+class PendingMember:
     """A member that metadata does not show yet."""
 
     __slots__ = ("abandoned", "proposed_at", "request", "token")
@@ -65,7 +65,7 @@ class Joining:
         """It left before it was there: to be removed when it is."""
 
 
-class Live:
+class ActiveMember:
     """A member that metadata shows. `until`: its session ends. `owned`: what it has in its current epoch, as far as it
     has said so; only ever less."""
 

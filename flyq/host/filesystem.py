@@ -179,7 +179,7 @@ class FileSystem(Protocol):
         """Size and free bytes."""
         ...
 
-    def lock_folder(self, path: str) -> DirectoryLock:
+    def lock_directory(self, path: str) -> DirectoryLock:
         """Take the folder for this process; `DataFolderLocked` (naming the holder) when another one has it."""
         ...
 

@@ -21,7 +21,7 @@ class HostAddress(NamedTuple):
     place: tuple[Any, ...]
 
 
-_under_way: dict[tuple[str, int], Future[list[HostAddress]]] = {}
+_in_flight: dict[tuple[str, int], Future[list[HostAddress]]] = {}
 _lock = threading.Lock()
 
 
@@ -37,12 +37,12 @@ def _shared(host: str, port: int) -> Future[list[HostAddress]]:
     """The look-up that is under way, or a new one."""
     key = (host, port)
     with _lock:
-        found = _under_way.get(key)
+        found = _in_flight.get(key)
         if found is None:
             found = Future()
             found.set_running_or_notify_cancel()  # who gives up leaves it to the others
             threading.Thread(target=_work, args=(key, found), name="flyq-names", daemon=True).start()
-            _under_way[key] = found  # it ends behind the lock
+            _in_flight[key] = found  # it ends behind the lock
         return found
 
 
@@ -63,7 +63,7 @@ def _work(key: tuple[str, int], outcome: Future[list[HostAddress]]) -> None:
 def _end(key: tuple[str, int]) -> None:
     """Whoever asks from now on gets a new answer."""
     with _lock:
-        _under_way.pop(key, None)
+        _in_flight.pop(key, None)
 
 
 def _ask(host: str, port: int, flags: int = 0) -> list[HostAddress]:
@@ -75,7 +75,7 @@ def _after_fork() -> None:
     """In the child: no thread works on what was under way."""
     global _lock
     _lock = threading.Lock()
-    _under_way.clear()
+    _in_flight.clear()
 
 
 if hasattr(os, "register_at_fork"):

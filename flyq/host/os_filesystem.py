@@ -249,7 +249,7 @@ class OsFileSystem:
         stat = os.statvfs(path)
         return DiskUsage(stat.f_frsize * stat.f_blocks, stat.f_frsize * stat.f_bavail)
 
-    def lock_folder(self, path: str) -> DirectoryLock:
+    def lock_directory(self, path: str) -> DirectoryLock:
         return OsDirectoryLock(path)
 
     def boot_identity(self, path: str) -> str:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def temporary_folder(prefix: str) -> Iterator[str]:
+def temporary_directory(prefix: str) -> Iterator[str]:
     """A new empty folder whose name begins so; removed at the end of the block, with whatever is in it."""
     with tempfile.TemporaryDirectory(prefix=prefix, ignore_cleanup_errors=True) as folder:
         yield folder

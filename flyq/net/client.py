@@ -45,7 +45,7 @@ _HEARTBEAT_SECONDS = 15.0
 """A connection on which nothing came for that long is asked, and closed when it is silent for as long again."""
 
 M = TypeVar("M", bound=Message)
-Answer = tuple[Message, memoryview]
+Response = tuple[Message, memoryview]
 
 
 class ClientConnection(FrameConnection):
@@ -67,7 +67,7 @@ class ClientConnection(FrameConnection):
         )
         self.host = host
         self.port = port
-        self._calls: dict[int, tuple[apis.Api, asyncio.Future[Answer]]] = {}
+        self._calls: dict[int, tuple[apis.Api, asyncio.Future[Response]]] = {}
         self._ids = itertools.count(1)
         self._handshake: bytearray | None = bytearray()
         self._upgraded: asyncio.Future[None] = loop.create_future()
@@ -134,10 +134,10 @@ class ClientConnection(FrameConnection):
 
     def start_call(
         self, api: apis.Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
-    ) -> asyncio.Future[Answer]:
+    ) -> asyncio.Future[Response]:
         """Send a request; the future gives (response, payload) or raises what the broker answered, or
         `ConnectionLost`. No task and no timer. With `expect_reply` False it is done at once."""
-        future: asyncio.Future[Answer] = self._loop.create_future()
+        future: asyncio.Future[Response] = self._loop.create_future()
         if self._lost is not None or self.is_closed or self.is_closing:
             future.set_exception(self._lost or ConnectionLost(f"the connection to {self.address} is closed"))
             return future

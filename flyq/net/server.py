@@ -78,7 +78,7 @@ class ServerConnection(FrameConnection):
         self.peer = peer
         self._registry = registry
         self._waiting: deque[Frame] = deque()
-        self._under_way = 0
+        self._in_flight = 0
         self._reading = True
         self._arrived = 0.0  # when the newest frames were here whole, by the stopwatch
         self._leave_line: Callable[[], None] | None = None
@@ -89,7 +89,7 @@ class ServerConnection(FrameConnection):
         self._serving = False
         self._failed = False
         self._outbox = Outbox(loop, self._write)
-        self._toll = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve)
+        self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve)
 
     # -- bytes in -----------------------------------------------------------------------------------------
 
@@ -135,7 +135,7 @@ class ServerConnection(FrameConnection):
 
     def eof_received(self) -> bool:
         """The peer sends no more; it may still read its answers."""
-        if not self._under_way and not self._waiting:
+        if not self._in_flight and not self._waiting:
             return False
         self._failed = True  # closes when the last answer is out
         return self._transport is None or self._transport.get_extra_info("sslcontext") is None  # TLS has no half
@@ -157,8 +157,8 @@ class ServerConnection(FrameConnection):
         elif assembler.is_direct:
             want = True  # brings the rest of one frame, which has its memory: it must not keep that for long
         else:
-            want = not (self._waiting or self._writing_paused or self._under_way >= limits.MAX_PIPELINED_REQUESTS)
-            want = want and not self._toll.rests
+            want = not (self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS)
+            want = want and not self._throttle.rests
             if want and self._registry.budget.is_over and not assembler.reserved:
                 want = False
                 if not self._waits_for_ebb:
@@ -186,8 +186,8 @@ class ServerConnection(FrameConnection):
         waiting = self._waiting
         self._serving = True
         turn_ends = self._loop.time() + _TURN_SECONDS
-        while waiting and not self._writing_paused and self._under_way < limits.MAX_PIPELINED_REQUESTS:
-            if self._registry.meter is not None and not self._failed and self._toll.holds(waiting[0]):
+        while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+            if self._registry.meter is not None and not self._failed and self._throttle.holds(waiting[0]):
                 break
             frame = waiting.popleft()
             kind = frame.header.kind
@@ -210,7 +210,7 @@ class ServerConnection(FrameConnection):
 
     def _start(self, frame: Frame) -> None:
         header, arrived = frame.header, self._arrived
-        self._under_way += 1
+        self._in_flight += 1
         api: Api | None = None
         stages: Stages | None = None
         try:
@@ -219,7 +219,7 @@ class ServerConnection(FrameConnection):
             if self._registry.is_closing:
                 raise BrokerShuttingDown
             if self._registry.meter is not None:
-                self._toll.enter(header)
+                self._throttle.enter(header)
             stages = self._registry.stages_of(api, arrived)
             request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
             result = self._registry.handler(request)
@@ -253,13 +253,13 @@ class ServerConnection(FrameConnection):
             code = self._send_error(header, result)
         if api is not None:
             self._registry.observe(api, stopwatch() - arrived, code, stages)
-        self._under_way -= 1
+        self._in_flight -= 1
         budget = self._registry.budget
         if settled is None or settled.done():
             budget.give(cost)
         else:
             settled.add_done_callback(lambda _: budget.give(cost))  # answered, but its bytes are still in use
-        if self._failed and not self._under_way and not self._waiting:
+        if self._failed and not self._in_flight and not self._waiting:
             self.close()
         elif not self._serving and (self._waiting or not (self._reading or self._failed)):
             # not from inside a handler's own stack: answers that come one after the other would nest. In a shutdown
@@ -268,7 +268,7 @@ class ServerConnection(FrameConnection):
 
     def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
         metadata = encode_message(message)
-        if self._registry.meter is not None and (wait_ms := self._toll.leave(metadata, payload)):
+        if self._registry.meter is not None and (wait_ms := self._throttle.leave(metadata, payload)):
             metadata = encode_message(message, wait_ms)
         if payload:
             self._outbox.send()
@@ -315,7 +315,7 @@ class ServerConnection(FrameConnection):
         self._failed = True
         if self._writing_paused:
             self._drop_waiting()
-        if not self._under_way and not self._waiting:
+        if not self._in_flight and not self._waiting:
             self.close()
 
     # -- slow peers ---------------------------------------------------------------------------------------
@@ -360,7 +360,7 @@ class ServerConnection(FrameConnection):
         self._unsent = 0
         self._leave()
         self._early = memoryview(b"")
-        self._toll.close()
+        self._throttle.close()
         self._drop_waiting()
         super().connection_lost(exc)
         self._registry.remove(self)

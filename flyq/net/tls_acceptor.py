@@ -56,7 +56,7 @@ class HandshakeRateLimiter:
 
 
 class TlsAcceptor:
-    """Made by `open_door`. `done`, `failed` and `cut` count handshakes."""
+    """Made by `start_tls_acceptor`. `done`, `failed` and `cut` count handshakes."""
 
     def __init__(self, listening: Sequence[socket.socket], connected: Connected) -> None:
         self.done = 0
@@ -160,7 +160,7 @@ class TlsAcceptor:
             self._loop.remove_reader(accepted)
 
 
-async def open_door(host: str, port: int, backlog: int, connected: Connected) -> TlsAcceptor:
+async def start_tls_acceptor(host: str, port: int, backlog: int, connected: Connected) -> TlsAcceptor:
     """Listen on all addresses of `host`, on one port; 0 = any free one. Raises `OSError`."""
     listening: list[socket.socket] = []
     try:

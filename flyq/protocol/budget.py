@@ -19,7 +19,7 @@ RECEIVE_BUFFER = 256 * KIB
 """What one read takes at most from a socket for small frames."""
 
 
-class _Wish(NamedTuple):
+class _Waiter(NamedTuple):
     """Who waits, for how much, and what the start of the frame takes already."""
 
     size: int
@@ -38,8 +38,8 @@ class ByteBudget:
         self.used = 0
         self._parked = 0
         self._large = 0
-        self._large_line: deque[_Wish] = deque()
-        self._small_line: deque[_Wish] = deque()
+        self._large_line: deque[_Waiter] = deque()
+        self._small_line: deque[_Waiter] = deque()
         self._serving = False
         self._when_lower: list[Callable[[], None]] = []
 
@@ -108,7 +108,7 @@ class ByteBudget:
     def wait(self, size: int, granted: Callable[[], None], held: int = 0) -> Callable[[], None]:
         """Call `granted` once `size` bytes were taken for the caller, who holds `held` bytes of the frame already;
         the result leaves the line."""
-        wish = _Wish(size, held, granted)
+        wish = _Waiter(size, held, granted)
         line = self._large_line if size > self._large_from else self._small_line
         line.append(wish)
         self._parked += held
@@ -148,7 +148,7 @@ class ByteBudget:
         finally:
             self._serving = False
 
-    def _next(self) -> _Wish | None:
+    def _next(self) -> _Waiter | None:
         """The first who waits and whose wish has room."""
         for line in (self._large_line, self._small_line):
             if line and self._fits(line[0].size):

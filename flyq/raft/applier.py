@@ -15,7 +15,7 @@ from flyq.raft.machine_types import SnapshotData
 SLICE_SECONDS = 0.005
 SLICE_ENTRIES = 256
 
-Answer: TypeAlias = Callable[[int, Any], None]
+ResultCallback: TypeAlias = Callable[[int, Any], None]
 
 
 class EntrySource(Protocol):
@@ -29,7 +29,9 @@ class EntrySource(Protocol):
 class Applier:
     """One state machine and who is told of its changes. After `on_failure` it does nothing any more (RF2)."""
 
-    def __init__(self, machine: StateMachine, clock: Clock, answer: Answer, on_failure: FailureCallback) -> None:
+    def __init__(
+        self, machine: StateMachine, clock: Clock, answer: ResultCallback, on_failure: FailureCallback
+    ) -> None:
         self.index = 0
         """Raft index of the last entry that was applied, of whatever kind."""
         self.last_command = 0

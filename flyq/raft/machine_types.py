@@ -94,7 +94,7 @@ class SnapshotData(msgspec.Struct, frozen=True):
     body: bytes
 
 
-class Boot(msgspec.Struct, frozen=True):
+class LoadedState(msgspec.Struct, frozen=True):
     """What the store loaded: the durable state of this node. `entries` follow the snapshot (or index 0). `commit` is a
     lower bound of the commit index. `full`: the marker is there; without it the node rejoins (RF18). `loss_accepted`:
     an operator lets it end the rejoin without those that do not answer: acknowledged commands may be lost (RF19)."""
@@ -295,7 +295,7 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct):
-    """What the shell has to do, in the order of the fields:
+    """What the driver has to do, in the order of the fields:
 
     1. hand `steps` to the writer, in order, behind all earlier ones;
     2. send `messages` (each may be lost; all that must be durable before them is);

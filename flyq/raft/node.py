@@ -22,8 +22,8 @@ from flyq.raft.driver import Driver
 from flyq.raft.interfaces import Applied, AppliedCallback, FailureCallback, RestoredCallback, StateMachine
 from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP
 from flyq.raft.machine_types import (
-    Boot,
     IncarnationSeen,
+    LoadedState,
     RaftConfig,
     Role,
     Status,
@@ -148,7 +148,7 @@ class ClusterNode:
             self._give_up(OutcomeUnknown("the broker stopped before the command was confirmed; read the state again"))
             self._stopped.set_result(None)
 
-    async def _load(self, writer: ClusterWriter) -> Boot:
+    async def _load(self, writer: ClusterWriter) -> LoadedState:
         self._store = store = MemberStore(
             self._fs,
             self._folder,
@@ -168,7 +168,7 @@ class ClusterNode:
         self.disk.judge(await writer.call(self.disk.measure_sync))
         return boot
 
-    def _restore(self, boot: Boot) -> None:
+    def _restore(self, boot: LoadedState) -> None:
         if boot.snapshot is not None:
             try:
                 self._applier.restore(boot.snapshot)
@@ -177,7 +177,7 @@ class ClusterNode:
             except Exception as error:
                 raise broken_promise(boot.snapshot.index, error) from error
 
-    def _start_engine(self, boot: Boot) -> Driver:
+    def _start_engine(self, boot: LoadedState) -> Driver:
         from flyq.raft.core.engine import Engine  # `check_library` comes first
 
         assert self._writer is not None

@@ -15,7 +15,7 @@ from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_PENDING_PROPOSAL_BYTES
 from flyq.net.peer.transport import Receiver
 from flyq.raft.driver import Driver
 from flyq.raft.interfaces import FailureCallback, StateMachine
-from flyq.raft.machine_types import Boot, RaftConfig, SnapshotData, Step, StepDone, StoreTerm
+from flyq.raft.machine_types import LoadedState, RaftConfig, SnapshotData, Step, StepDone, StoreTerm
 from flyq.raft.node import ClusterNode
 from flyq.raft.store.store import STANDALONE_TERM, StandaloneStore
 from flyq.raft.writer import ClusterWriter
@@ -96,12 +96,12 @@ class StandaloneNode(ClusterNode):
             await super().barrier()  # restarts the engine if there is space again
         await super().take_snapshot()
 
-    async def _load(self, writer: ClusterWriter) -> Boot:
+    async def _load(self, writer: ClusterWriter) -> LoadedState:
         writer.give_up_room()
         self._store = store = StandaloneStore(self._fs, self._folder, self._hello.cluster_id, self.node_id)
         return await writer.call(lambda: store.load(create=self._create))
 
-    def _start_engine(self, boot: Boot) -> Driver:
+    def _start_engine(self, boot: LoadedState) -> Driver:
         driver = super()._start_engine(boot)
         driver.turn()  # wins the election
         return driver
@@ -140,4 +140,4 @@ class StandaloneNode(ClusterNode):
         self._restart_index = applied
         base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # only peers would read the body
         unapplied = machine.entries(applied + 1, machine.commit)
-        return self._start_engine(Boot(snapshot=base, entries=unapplied, commit=machine.commit))
+        return self._start_engine(LoadedState(snapshot=base, entries=unapplied, commit=machine.commit))

@@ -40,7 +40,7 @@ class ReplicaContext:
         self.damaged_copies = 0
         """Found damaged at the start or later, to be fetched anew (for metrics)."""
         self.room = room
-        self.upkeep_wanted = asyncio.Event()
+        self.maintenance_requested = asyncio.Event()
         """Somebody waits for housekeeping: its next round begins at once."""
         self._on_fatal = on_fatal
         self._fatal: FlyqError | None = None

@@ -21,7 +21,7 @@ from flyq.net.eager_future import EagerFuture
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.outputs import Answer, Now, Step, Sync
+from flyq.replica.core.outputs import Now, Step, Sync, WriteOutcome
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.metrics import FlushWatch, IsrChanges
@@ -46,7 +46,7 @@ class FrameSender(Protocol):
 
 
 class Pending:
-    """Who waits for an `Answer`: it is given to it at once, or to the future that was made for it meanwhile.
+    """Who waits for an `PartialResponse`: it is given to it at once, or to the future that was made for it meanwhile.
 
     The answer names this as its request, and answers are invisible to the garbage collector: what is handed on must not
     be kept here too, or both stay for ever."""
@@ -54,10 +54,10 @@ class Pending:
     __slots__ = ("answer", "future")
 
     def __init__(self) -> None:
-        self.answer: Answer | None = None
-        self.future: EagerFuture[Answer] | None = None
+        self.answer: WriteOutcome | None = None
+        self.future: EagerFuture[WriteOutcome] | None = None
 
-    def settle(self, answer: Answer) -> None:
+    def settle(self, answer: WriteOutcome) -> None:
         """The answer is there."""
         future, self.future = self.future, None
         if future is None:
@@ -68,7 +68,7 @@ class Pending:
             else:
                 future.fail(answer.error)
 
-    def result(self) -> Answer | asyncio.Future[Answer]:
+    def result(self) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """The answer, or a future of it. Raises what the answer says."""
         answer, self.answer = self.answer, None
         if answer is None:
@@ -259,4 +259,4 @@ class ReplicationDriver:
         answers, self._out.answers = self._out.answers, []
         for answer in answers:
             if answer.request is not None:
-                answer.request.settle(Answer(answer.request, error=error) if answer.error is not None else answer)
+                answer.request.settle(WriteOutcome(answer.request, error=error) if answer.error is not None else answer)

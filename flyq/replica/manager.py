@@ -93,7 +93,7 @@ class PartitionManager:
         self.report = OpenReport()
         self.internal_logs: dict[PartitionId, Log] = {}
         """Logs of committed offsets that were found at the start (O5); somebody else writes them."""
-        self.shell: ReplicationDriver | None = None
+        self.driver: ReplicationDriver | None = None
         """Drives the machines, from `settle` on."""
         self._logs = logs
         self._cluster_id = cluster_id
@@ -176,7 +176,7 @@ class PartitionManager:
         self.directory.image = image
         shared = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
         shared.lease = lease or EndlessLease(shared.incarnation)
-        self.shell = ReplicationDriver(
+        self.driver = ReplicationDriver(
             self.context, shared, self._peers, self._propose, self._advanced, self.directory.notify
         )
         wanted = self._wanted(image)
@@ -241,12 +241,12 @@ class PartitionManager:
             self.directory.image.topic_by_id(partition_id.topic_id),
             self.directory.image.partition(partition_id),
         )
-        if topic is None or state is None or self.shell is None:
+        if topic is None or state is None or self.driver is None:
             return  # deleted meanwhile: its removal waits behind this
-        replica = self.shell.add(log, state, self.directory.image.min_insync(topic), self._config(topic))
+        replica = self.driver.add(log, state, self.directory.image.min_insync(topic), self._config(topic))
         damage = damage_of(log)
         self.context.damaged_copies += bool(damage)
-        partition = Partition(topic.name, replica, self.shell, self.context, damage)
+        partition = Partition(topic.name, replica, self.driver, self.context, damage)
         self.directory.online[partition_id] = partition
         self.offline.pop(partition_id, None)
         self._uncreated.discard(partition_id)
@@ -309,11 +309,11 @@ class PartitionManager:
         here = delta.on_broker(self._broker_id)
         for placed in here.vanished:
             self._close(placed.partition.id, placed.topic)
-        if self.shell is not None:
-            self.shell.apply(image, here)
+        if self.driver is not None:
+            self.driver.apply(image, here)
             for topic in here.reconfigured:
                 for state in topic.partitions:
-                    self.shell.configure(state.id, self._config(topic))
+                    self.driver.configure(state.id, self._config(topic))
         for moved in here.moved:
             partition = self.directory.online.get(moved.after.id)
             if partition is not None and moved.after.leader_epoch != moved.before.leader_epoch:
@@ -341,13 +341,13 @@ class PartitionManager:
 
     def peer_frame(self, frame: PeerFrame) -> None:
         """A frame of another broker. Before this one has registered it takes none (B1)."""
-        if self.shell is not None:
-            self.shell.received(frame)
+        if self.driver is not None:
+            self.driver.received(frame)
 
     def peer_lost(self, peer: int) -> None:
         """The link to another broker broke."""
-        if self.shell is not None:
-            self.shell.peer_lost(peer)
+        if self.driver is not None:
+            self.driver.peer_lost(peer)
 
     async def wait_applied(self, timeout: float) -> None:
         """Return when every delta so far is carried out, new configurations included. Raises `RequestTimedOut`."""
@@ -361,8 +361,8 @@ class PartitionManager:
     async def _carry_out(self, delta: Delta) -> None:
         vanished = [placed.partition.id for placed in delta.vanished]
         for partition_id in vanished:
-            if self.shell is not None:
-                await self.shell.runner.idle(partition_id)
+            if self.driver is not None:
+                await self.driver.runner.idle(partition_id)
         if vanished:
             await self._log_dirs.remove(vanished)
         appeared = [placed.partition.id for placed in delta.appeared if placed.partition.id not in self.offline]
@@ -387,7 +387,7 @@ class PartitionManager:
     async def _record_index(self) -> None:
         """Store the metadata index for the rollback check. It is a lower bound, so a failed write is harmless."""
         index = self._unrecorded_index
-        if not index or self.shell is None:
+        if not index or self.driver is None:
             return
         try:
             await self.context.run(self._logs.record_metadata_index, index)
@@ -415,13 +415,13 @@ class PartitionManager:
     async def resign_all(self, timeout: float) -> None:
         """B4: give the leadership of everything that others hold, too, away; returns when others lead, or when the
         time is over."""
-        if (shell := self.shell) is None:
+        if (driver := self.driver) is None:
             return
-        mine = [r for r in shell.engine.replicas.values() if len(r.state.replicas) > 1]
+        mine = [r for r in driver.engine.replicas.values() if len(r.state.replicas) > 1]
         for replica in mine:
             if isinstance(replica.role, Leader):
-                replica.role.resign(shell.now())
-        shell.act()
+                replica.role.resign(driver.now())
+        driver.act()
         try:
             async with asyncio.timeout(timeout):
                 await self.directory.until(lambda: all(r.state.leader != self._broker_id for r in mine))
@@ -440,8 +440,10 @@ class PartitionManager:
             partition.close("the broker is stopping")
         self.directory.online.clear()
         try:
-            if self.shell is not None:
-                await self.shell.stop(BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown"))
+            if self.driver is not None:
+                await self.driver.stop(
+                    BrokerShuttingDown("the broker is stopping; the outcome of the write is unknown")
+                )
             await self.context.run(self.context.flusher.close)
             failure = self.context.flusher.failure
             if clean and failure is None:
@@ -457,5 +459,5 @@ class PartitionManager:
 
     async def record_disk_failure(self) -> None:
         """S3: the disk has failed; say durably what can no longer be trusted."""
-        replicas = self.shell.engine.replicas if self.shell is not None else {}
+        replicas = self.driver.engine.replicas if self.driver is not None else {}
         await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)

@@ -23,7 +23,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, Pending, ReplicationDriver
 from flyq.replica.waiters import ReadWaiters
@@ -43,14 +43,14 @@ class Partition:
     """See the module. Invariant: log start <= high watermark <= log end."""
 
     def __init__(
-        self, topic: str, replica: Replica, shell: ReplicationDriver, context: ReplicaContext, damage: str = ""
+        self, topic: str, replica: Replica, driver: ReplicationDriver, context: ReplicaContext, damage: str = ""
     ) -> None:
         """`damage`: what its recovery had to leave out."""
         self.id: PartitionId = replica.id
         self.topic = topic
         self.replica = replica
         self._damage = damage
-        self._shell = shell
+        self._driver = driver
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._readers = ReadWaiters()
@@ -76,7 +76,7 @@ class Partition:
     @property
     def producer_limit_problem(self) -> str:
         """Why the producer limit needs attention; empty if it does not, and on followers."""
-        return self.log.producer_limit_problem(self._shell.shared.may_evict_producers) if self.leads else ""
+        return self.log.producer_limit_problem(self._driver.shared.may_evict_producers) if self.leads else ""
 
     @property
     def leader_epoch(self) -> int:
@@ -111,7 +111,7 @@ class Partition:
     @property
     def lease_held(self) -> bool:
         """L9: may this broker still believe that it leads?"""
-        return self._shell.shared.lease.held(self._context.clock.monotonic())
+        return self._driver.shared.lease.held(self._context.clock.monotonic())
 
     def describe(self) -> LogDescription:
         """The log in numbers; no I/O."""
@@ -141,7 +141,7 @@ class Partition:
         """Housekeeping builds the indexes of all sealed segments anew, from now on; how many there are."""
         self._check_open()
         count = self.log.rebuild_indexes()
-        self._context.upkeep_wanted.set()
+        self._context.maintenance_requested.set()
         return count
 
     def follower_lag(self) -> dict[int, tuple[int, int, float]]:
@@ -162,7 +162,7 @@ class Partition:
 
     def produce(
         self, data: memoryview, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
-    ) -> Answer | asyncio.Future[Answer]:
+    ) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """Append `data` (writable, checked by `records.validation`) and answer by L6: offsets [base_offset,
         next_offset). The append takes its place in the order of calls before this returns. Raises
         `FencedLeaderEpoch`, `NotReady`, `LogClosed`, what `Leader.produce` raises, and what P3 says to batches with a
@@ -170,9 +170,9 @@ class Partition:
         self._check_epoch(leader_epoch)
         if full := self._context.disk_full:
             raise StorageFull(full)
-        shell, pending = self._shell, Pending()
-        shell.engine.produce(self.id, pending, data, batches, acks, shell.now())
-        shell.act()
+        driver, pending = self._driver, Pending()
+        driver.engine.produce(self.id, pending, data, batches, acks, driver.now())
+        driver.act()
         try:
             return pending.result()
         except StorageFull:
@@ -248,7 +248,7 @@ class Partition:
     def latest_offset(self) -> int:
         """ListOffsets(latest): the high watermark. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
         self._check_open()
-        return self.replica.leader.latest_offset(-1, self._shell.now())
+        return self.replica.leader.latest_offset(-1, self._driver.now())
 
     # -- changes of the log -------------------------------------------------------------------------------
 
@@ -257,16 +257,16 @@ class Partition:
         new log start. Raises `OffsetOutOfRange` above the high watermark, `NotLeader`."""
         self._check_open()
         pending = Pending()
-        self._shell.engine.leader(self.id).delete_records(pending, before_offset, self._shell.now())
-        self._shell.act()
+        self._driver.engine.leader(self.id).delete_records(pending, before_offset, self._driver.now())
+        self._driver.act()
         result = pending.result()
-        answer = result if isinstance(result, Answer) else await result
+        answer = result if isinstance(result, WriteOutcome) else await result
         return answer.base_offset
 
     async def housekeeping(self) -> bool:
         """Roll by age, retention (L10: the leader's), unlinking, reindexing: each a short step in a worker. True =
         there is more to do at once."""
-        context, log, now = self._context, self.log, self._shell.now()
+        context, log, now = self._context, self.log, self._driver.now()
         if self.replica.damage is not None:
             return False
         start = log.log_start_offset
@@ -275,8 +275,8 @@ class Partition:
             log.expire_producers()
             if log.roll_due(now.wall_ms):
                 self.replica.roll()
-                self._shell.act()
-                await self._shell.runner.idle(self.id)
+                self._driver.act()
+                await self._driver.runner.idle(self.id)
                 more = await self._retain(now.wall_ms)
         if log.has_deleted and not log.closed:
             await context.run(log.purge_deleted, now.wall_ms)
@@ -295,21 +295,21 @@ class Partition:
         chosen = segments_to_delete(log, wall_ms)
         if not chosen.segments:
             return False
-        leader = self._shell.engine.leader(self.id)
+        leader = self._driver.engine.leader(self.id)
         if leader.serving:
-            leader.move_start(chosen.next_offset, self._shell.now())
-            self._shell.act()
-            await self._shell.runner.idle(self.id)
+            leader.move_start(chosen.next_offset, self._driver.now())
+            self._driver.act()
+            await self._driver.runner.idle(self.id)
         return chosen.more
 
     async def swap(self, prepared: Prepared) -> bool:
         """S8: put a compacted segment in place as soon as the log is at rest. False = the log is not the one any more
         that was compacted, or there was no room, or the partition is closed."""
-        runner = self._shell.runner
+        runner = self._driver.runner
         while self._closed is None and self.replica.damage is None:
             await runner.idle(self.id)
             if self.replica.swap(prepared):
-                self._shell.act()
+                self._driver.act()
                 await runner.idle(self.id)
                 break
             await asyncio.sleep(BUSY_TICK_SECONDS)  # a step waits for room on the disk
@@ -347,8 +347,8 @@ class Partition:
         """A read met damage (S5). An only copy goes on serving what can be read: it can be had nowhere else."""
         self._damage = error.message
         if len(self.replica.state.replicas) > 1:
-            self.replica.damaged(error, self._shell.now())
-            self._shell.act()
+            self.replica.damaged(error, self._driver.now())
+            self._driver.act()
             self._readers.wake_all()
 
 

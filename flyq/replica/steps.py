@@ -31,7 +31,7 @@ from flyq.storage.flush_policy import is_marked_unflushed
 from flyq.storage.log.log import Log
 
 
-class Marks(Protocol):
+class MarkerStore(Protocol):
     """What the steps need of `storage.manager.LogManager`."""
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None: ...
@@ -41,7 +41,7 @@ class Marks(Protocol):
     def create(self, identity: PartitionIdentity, config: TopicConfig) -> Log: ...
 
 
-def perform(log: Log, marks: Marks, step: Step, wall_ms: int) -> Any:
+def perform(log: Log, marks: MarkerStore, step: Step, wall_ms: int) -> Any:
     """Do `step`; returns its result, or the `FlyqError` that stopped it."""
     try:
         return _DO[type(step)](log, marks, step, wall_ms)
@@ -49,7 +49,7 @@ def perform(log: Log, marks: Marks, step: Step, wall_ms: int) -> Any:
         return error
 
 
-def _read_ahead(log: Log, marks: Marks, step: Any, wall_ms: int) -> tuple[Any, Any]:
+def _read_ahead(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
     """F6: with batches from the log's start on goes what was known of producers before the first of them, wherever the
     read was to begin: the batch that holds the start may hold that offset, too."""
     found = log.read(step.offset, step.max_bytes, log.log_end_offset)
@@ -58,7 +58,7 @@ def _read_ahead(log: Log, marks: Marks, step: Any, wall_ms: int) -> tuple[Any, A
     return found, log.producer_rows(found.start_offset)
 
 
-def _truncate(log: Log, marks: Marks, step: Any, wall_ms: int) -> None:
+def _truncate(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
     """F5. The machine asks for no cut below the high watermark; when a batch seems to lie across it, a damaged header
     lies: then this is S5's business, and the process need not end (I8)."""
     try:
@@ -69,7 +69,7 @@ def _truncate(log: Log, marks: Marks, step: Any, wall_ms: int) -> None:
         raise
 
 
-def _reset(log: Log, marks: Marks, step: Any, wall_ms: int) -> None:
+def _reset(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
     log.reset_to(
         step.offset,
         previous_epoch=step.previous_epoch,
@@ -80,18 +80,18 @@ def _reset(log: Log, marks: Marks, step: Any, wall_ms: int) -> None:
     )
 
 
-def _move_start(log: Log, marks: Marks, step: Any, wall_ms: int) -> int:
+def _move_start(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
     log.advance_log_start(step.offset, step.learned_in)
     return log.delete_segments(log.deletable_segments()).count
 
 
-def _roll(log: Log, marks: Marks, step: Any, wall_ms: int) -> int:
+def _roll(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
     """A follower may roll after the leader has moved the log start past its active segment."""
     log.roll()
     return log.delete_segments(log.deletable_segments()).count
 
 
-def _swap(log: Log, marks: Marks, step: Any, wall_ms: int) -> bool:
+def _swap(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> bool:
     """S8. A full disk has changed nothing; the next pass tries again."""
     try:
         return log.swap(step.prepared)
@@ -99,7 +99,7 @@ def _swap(log: Log, marks: Marks, step: Any, wall_ms: int) -> bool:
         return False
 
 
-def _apply_config(log: Log, marks: Marks, step: Any, wall_ms: int) -> int:
+def _apply_config(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
     """B3: listed before anything counts that is not flushed; struck only when all is, and the policy is `group`."""
     before, after = is_marked_unflushed(log.config.flush_policy), is_marked_unflushed(step.config.flush_policy)
     if after and not before:
@@ -112,14 +112,14 @@ def _apply_config(log: Log, marks: Marks, step: Any, wall_ms: int) -> int:
     return end
 
 
-def _set_aside(log: Log, marks: Marks, step: Any, wall_ms: int) -> Log:
+def _set_aside(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> Log:
     """F5, S5. A crash between the two leaves a partition that was never here; after a full disk it is done again."""
     identity, config = log.identity, log.config
     marks.set_aside(identity.partition_id)
     return marks.create(identity, config)
 
 
-_DO: dict[type[Step], Callable[[Log, Marks, Any, int], Any]] = {
+_DO: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
     Sync: lambda log, marks, step, wall_ms: log.sync(),
     FlushAll: lambda log, marks, step, wall_ms: log.sync(),
     ReadAhead: _read_ahead,

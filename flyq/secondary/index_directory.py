@@ -27,7 +27,7 @@ def _tag(topic_id: int, field: str) -> str:
     return blake2b(f"{topic_id}:{field}".encode(), digest_size=8).hexdigest()
 
 
-def open_folder(
+def open_directory(
     fs: FileSystem, folder: str, topic_id: int, fields: Iterable[str], cache: FileCache
 ) -> tuple[dict[str, list[IndexFile]], list[str]]:
     """The good files of each field, in order, none within or across another; and what was damaged. All others are

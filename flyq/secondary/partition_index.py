@@ -22,7 +22,7 @@ from flyq.secondary.field_index import AnyPiece, FieldIndex, holds
 from flyq.secondary.fields import Extractor
 from flyq.secondary.file_format import Postings
 from flyq.secondary.file_writer import Span, write_index
-from flyq.secondary.index_directory import FOLDER, open_folder, path_of
+from flyq.secondary.index_directory import FOLDER, open_directory, path_of
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MOST_BYTES, MemoryPart
 from flyq.secondary.merging import files_to_merge, merged_postings, merged_span, runs_of_files
@@ -146,7 +146,7 @@ class PartitionIndex:
         found: dict[str, list[IndexFile]] = {}
         damaged: list[str] = []
         if not self._opened:
-            found, damaged = open_folder(self._fs, self._folder, self._owner, wanted, self._cache)
+            found, damaged = open_directory(self._fs, self._folder, self._owner, wanted, self._cache)
         known, now = self._fields, self._clock.monotonic()
         with self._lock:
             self._fields = {

@@ -58,7 +58,7 @@ class _Stop(Exception):
     """A bound is reached."""
 
 
-class _Again(Exception):
+class _RestartSearch(Exception):
     """A part of the index is gone: look again what there is."""
 
 
@@ -106,7 +106,7 @@ class _Search:
                         self._backwards()
                     else:
                         self._forwards()
-                except _Again:
+                except _RestartSearch:
                     self._pieces = self._index.pieces(self._query.field.text)
         except _Stop:
             self.found.next = self._high if self._query.newest_first else self._low
@@ -216,7 +216,7 @@ class _Search:
             covered, places = self._index.find(piece, self._term, prefix=self._prefix, low=low, high=high)
         except IndexDamaged as error:
             self._index.damaged(self._query.field.text, piece, str(error))
-            raise _Again from None
+            raise _RestartSearch from None
         except OSError:  # no descriptor, say: the log can be read or cannot, an index makes no look-up fail
             return None
         return None if places is None else (covered, list(places))

@@ -22,11 +22,11 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.checkpoint import RecoveryPoints
 from flyq.storage.datadir.directory import (
-    discard_folders,
+    discard_directories,
     holds_records,
-    lock_data_folder,
+    lock_data_directory,
     purge_removed,
-    set_folder_aside,
+    set_directory_aside,
     translated,
 )
 from flyq.storage.datadir.incarnation import IncarnationTracker
@@ -114,7 +114,7 @@ class LogManager:
         with self._lock:
             if self._open is not None:
                 return self._open.life
-            lock = lock_data_folder(self._fs, self._data_dir)
+            lock = lock_data_directory(self._fs, self._data_dir)
             try:
                 with translated("starting", self._data_dir):
                     manifest = open_manifest(
@@ -227,7 +227,7 @@ class LogManager:
             for (identity, _), name in zip(wanted, names, strict=True):
                 manifest.check_new(identity)
                 self._clear_the_way(identity, name, owners)
-            self._points.begin_anew([identity.partition_id for identity, _ in wanted], self._sound())
+            self._points.start_fresh([identity.partition_id for identity, _ in wanted], self._sound())
             made: list[Log] = []
 
             def create_one(number: int) -> None:
@@ -256,10 +256,10 @@ class LogManager:
             self._close(partition)
         if self._fs.exists(folder):
             if holds_records(self._fs, folder):
-                moved_to = set_folder_aside(self._fs, self._data_dir, name)
+                moved_to = set_directory_aside(self._fs, self._data_dir, name)
                 self._notes.append(f"{folder} conflicted with a new log and was moved to {moved_to}")
             else:
-                discard_folders(self._fs, self._data_dir, [(name, identity.topic_id)])
+                discard_directories(self._fs, self._data_dir, [(name, identity.topic_id)])
         if partition is not None:
             del self._folders[partition]
 
@@ -271,7 +271,7 @@ class LogManager:
             state.manifest.strike(partitions)
             folders = {p: folder for p in partitions if (folder := self._close(p)) is not None}
             names = [(folder.rpartition("/")[2], partition.topic_id) for partition, folder in folders.items()]
-            discard_folders(self._fs, self._data_dir, names)
+            discard_directories(self._fs, self._data_dir, names)
             for partition in folders:
                 del self._folders[partition]
             for marker in (state.life.unflushed, state.life.lossy, state.life.damaged):
@@ -331,7 +331,7 @@ class LogManager:
         with self._lock, translated("moving a log aside", self._data_dir):
             self._state().manifest.strike([partition])
             folder = self._close(partition)
-            moved_to = folder and set_folder_aside(self._fs, self._data_dir, folder.rpartition("/")[2])
+            moved_to = folder and set_directory_aside(self._fs, self._data_dir, folder.rpartition("/")[2])
             self._folders.pop(partition, None)
             self._state().life.damaged.discard([partition])
             return moved_to

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
 from tests.chaos import damage, disks, network, processes
-from tests.chaos.field import RECOVERY_SECONDS, Field, NoEffect, last_words
+from tests.chaos.field import RECOVERY_SECONDS, Field, NoEffect, log_tail
 from tests.chaos.ground import open_ground
 from tests.chaos.nemesis import Step, schedule
 from tests.chaos.workload import PROMISES, Promise, Workload, open_workload
@@ -106,4 +106,4 @@ async def _recover(field: Field, topics: Collection[str]) -> None:
 def _ended_by_themselves(field: Field) -> None:
     for node in field.nodes:
         if not node.running:
-            field.violation(f"{node!r} ended by itself: {last_words(node)}")
+            field.violation(f"{node!r} ended by itself: {log_tail(node)}")

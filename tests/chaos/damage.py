@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.chaos.field import Field, NoEffect, last_words
+from tests.chaos.field import Field, NoEffect, log_tail
 from tests.chaos.nemesis import Step
 from tests.support.cluster import Node
 
@@ -106,7 +106,7 @@ async def _starts(field: Field, node: Node) -> None:
     if node.running:
         node.wanted = True
         return
-    told = last_words(node)
+    told = log_tail(node)
     if "CorruptState" not in told and "damaged" not in told and "missing" not in told:
         field.violation(f"{node!r} refused to start without saying what is damaged: {told}")
     field.say(f"{node!r} refused: {told}")

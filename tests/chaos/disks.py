@@ -8,7 +8,7 @@ import errno
 import os
 from pathlib import Path
 
-from tests.chaos.field import Field, NoEffect, last_words
+from tests.chaos.field import Field, NoEffect, log_tail
 from tests.chaos.nemesis import Step
 from tests.support.cluster import Node
 from tests.support.loop_disk import LoopDisk
@@ -48,7 +48,7 @@ async def _broken(field: Field, node: Node, what: str) -> None:
             await node.kill()
         else:
             if code != 1:
-                field.violation(f"{node!r} ended with {code} after a disk that said {what!r}: {last_words(node)}")
+                field.violation(f"{node!r} ended with {code} after a disk that said {what!r}: {log_tail(node)}")
     finally:
         node.order_disk()
         await field.mend()

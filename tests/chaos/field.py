@@ -89,10 +89,10 @@ class Field:
             if node.running:
                 continue
             if node.wanted:
-                self.violation(f"{node!r} ended by itself: {last_words(node)}")
+                self.violation(f"{node!r} ended by itself: {log_tail(node)}")
             await node.launch()
 
 
-def last_words(node: Node) -> str:
+def log_tail(node: Node) -> str:
     """What a broker's log ends with; all of it is kept."""
     return " | ".join(node.tail().splitlines()[-2:])[-600:]

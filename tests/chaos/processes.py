@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.field import Field, NoEffect, last_words
+from tests.chaos.field import Field, NoEffect, log_tail
 from tests.chaos.nemesis import Step
 from tests.support.cluster import Node
 from tests.support.commands import ROOT, environment
@@ -123,7 +123,7 @@ async def rolling_restart(field: Field, step: Step) -> None:
 
 async def _restart(field: Field, node: Node, **settings: str) -> None:
     if code := await node.stop():
-        field.violation(f"a clean stop of {node!r} ended with {code}: {last_words(node)}")
+        field.violation(f"a clean stop of {node!r} ended with {code}: {log_tail(node)}")
     await node.launch(**settings)
     await node.ready()
     await field.cluster.in_sync()

@@ -131,7 +131,7 @@ def test_what_is_not_there_is_named(place: Place) -> None:
         lambda: place.fs.sync_all(nothing),
         lambda: place.fs.open_append(f"{nothing}/deeper"),
         lambda: place.fs.rename(nothing, f"{place.root}/other"),
-        lambda: place.fs.lock_folder(nothing),
+        lambda: place.fs.lock_directory(nothing),
     ):
         with pytest.raises(FileNotFoundError):
             use()
@@ -261,12 +261,12 @@ def test_times_of_files(place: Place) -> None:
 
 
 def test_a_folder_is_locked_once(place: Place) -> None:
-    lock = place.fs.lock_folder(place.root)
+    lock = place.fs.lock_directory(place.root)
     with pytest.raises(DataFolderLocked, match=place.root):
-        place.fs.lock_folder(place.root)
+        place.fs.lock_directory(place.root)
     lock.release()
     lock.release()
-    again = place.fs.lock_folder(place.root)
+    again = place.fs.lock_directory(place.root)
     again.release()
 
 

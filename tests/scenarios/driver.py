@@ -47,7 +47,7 @@ from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.records.reader import read_records
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from tests.sim.replication.node import UP, Node
 from tests.sim.replication.world import World
 
@@ -78,9 +78,9 @@ class Letters:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.answers: dict[str, Answer] = {}
+        self.answers: dict[str, WriteOutcome] = {}
         self.refused: dict[str, FlyqError] = {}
-        self.deleted: list[Answer] = []
+        self.deleted: list[WriteOutcome] = []
 
     def send(self, node: Node, partition: PartitionId, value: str, acks: int) -> None:
         batch = encode_batch([1], None, [value.encode()])
@@ -96,7 +96,7 @@ class Letters:
     def committed(self, command: Command, reply: Reply) -> None:
         """They ask Raft for nothing."""
 
-    def answered(self, node: Node, answer: Answer) -> None:
+    def answered(self, node: Node, answer: WriteOutcome) -> None:
         if answer.request is None or isinstance(answer.request, str):
             self.deleted.append(answer)
             return

@@ -68,8 +68,8 @@ class FakeGroups(Watch):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for shell in self._shells.values():
-            await shell.stop()
+        for driver in self._shells.values():
+            await driver.stop()
 
     # -- metadata --------------------------------------------------------------------------------------------
 
@@ -101,8 +101,8 @@ class FakeGroups(Watch):
         return Applied(cluster.index, outcome)
 
     def _seen(self, outcome: Outcome) -> None:
-        for shell in self._shells.values():
-            shell.changed(outcome.before, outcome.after, outcome.records)
+        for driver in self._shells.values():
+            driver.changed(outcome.before, outcome.after, outcome.records)
         self.poke()
 
     @property
@@ -146,8 +146,8 @@ class FakeGroups(Watch):
     def news(self) -> None:
         """Metadata has changed by other ways: every broker sees it."""
         image = self.metadata.image
-        for shell in self._shells.values():
-            shell.changed(image, image, None)
+        for driver in self._shells.values():
+            driver.changed(image, image, None)
         self.poke()
 
     def fence_member(self, member: bytes, name: bytes = b"g") -> None:

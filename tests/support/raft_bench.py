@@ -10,8 +10,8 @@ from flyq.raft.core.machine import Machine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import (
     MS,
-    Boot,
     Event,
+    LoadedState,
     Outcome,
     PeerUp,
     Propose,
@@ -41,10 +41,10 @@ def log(*terms: int) -> tuple[Entry, ...]:
 class Bench:
     """Node 0 of `voters`, connected to all others. Steps wait for `write`; messages collect in `sent`."""
 
-    def __init__(self, voters: int = 3, boot: Boot | None = None, **options: int) -> None:
+    def __init__(self, voters: int = 3, boot: LoadedState | None = None, **options: int) -> None:
         self.now = 1_000_000
         config = RaftConfig(node_id=0, voters=tuple(range(voters)), **options)
-        self.machine = Machine(config, boot or Boot(), self.now, lambda: 0.0)
+        self.machine = Machine(config, boot or LoadedState(), self.now, lambda: 0.0)
         self.steps: list[Step] = []
         self.sent: list[tuple[int, Message]] = []
         self.outcomes: list[Outcome] = []
@@ -145,7 +145,7 @@ class Bench:
 
 def follower(*terms: int, term: int = 1, voters: int = 3, **options: int) -> Bench:
     """A follower of node 1, whose log has these terms, all durable."""
-    bench = Bench(voters, Boot(term=term, entries=log(*terms)), **options)
+    bench = Bench(voters, LoadedState(term=term, entries=log(*terms)), **options)
     last = (len(terms), terms[-1]) if terms else (0, 0)
     bench.append(1, term, last)
     bench.sent.clear()

@@ -258,7 +258,7 @@ class Load:
         self._tasks: list[asyncio.Task[None]] = []
         self._may_go = asyncio.Event()
         self._may_go.set()
-        self._under_way = 0
+        self._in_flight = 0
 
     def start(self) -> None:
         self._tasks = [asyncio.ensure_future(self._propose_on()) for _ in range(self._width)]
@@ -271,7 +271,7 @@ class Load:
         """Propose nothing until `go_on`; returns when nothing is under way."""
         self._may_go.clear()
         async with asyncio.timeout(TIMEOUT):
-            while self._under_way:  # noqa: ASYNC110
+            while self._in_flight:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 
     def go_on(self) -> None:
@@ -290,9 +290,9 @@ class Load:
     async def _propose_on(self) -> None:
         while not self._stop:
             await self._may_go.wait()
-            self._under_way += 1
+            self._in_flight += 1
             await self._propose(next(self._numbers))
-            self._under_way -= 1
+            self._in_flight -= 1
 
     async def _propose(self, number: int) -> None:
         node = self.cluster.nodes[self._target]

@@ -9,7 +9,7 @@ from pathlib import Path
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import UnknownPartition
-from flyq.storage.datadir.directory import partition_folders
+from flyq.storage.datadir.directory import partition_directories
 from flyq.storage.segment.scan import Damage
 from flyq.storage.tools.offline import find_segments, iter_batches, iter_records
 
@@ -39,7 +39,7 @@ def read_live(folder: Path) -> Log:
 
 def folders(data: Path) -> dict[str, Path]:
     """Partition folders of a data folder by their name, the same on every broker."""
-    return {name: data / name for name in partition_folders(_FS, str(data))}
+    return {name: data / name for name in partition_directories(_FS, str(data))}
 
 
 def difference(datas: Mapping[int, Path]) -> str:

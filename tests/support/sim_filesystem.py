@@ -194,7 +194,7 @@ class SimFileSystem(SimMachine):
         total = self._capacity if self._capacity is not None else max(GIB, 2 * used)
         return DiskUsage(total, max(0, total - used))
 
-    def lock_folder(self, path: str) -> DirectoryLock:
+    def lock_directory(self, path: str) -> DirectoryLock:
         with self._lock:
             folder = self.folder(path)
             if id(folder) in self._locks:

@@ -91,14 +91,14 @@ class ClusterControlPlane(ControlPlane):
         self.bounded = self._consensus.within
         self._watch = MetadataWatch(self._node, self.machine, self._me, context.on_failure, self._saw_incarnation)
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
-        self._judgements = Proposals(self._consensus.propose_here)
+        self._controller_proposals = Proposals(self._consensus.propose_here)
         self._membership = Membership(
-            self._node, parts.network, context.clock, lambda: self.machine.image, self._judgements
+            self._node, parts.network, context.clock, lambda: self.machine.image, self._controller_proposals
         )
-        self._door = PeerDispatcher(self._membership.peer_refused)
-        self._door.serve(Method.BEAT, self._membership.answer_beat)
-        self._door.serve(Method.PROPOSE, self._consensus.answer_propose)
-        self._door.serve(Method.BARRIER, self._consensus.answer_barrier)
+        self._dispatcher = PeerDispatcher(self._membership.peer_refused)
+        self._dispatcher.serve(Method.BEAT, self._membership.answer_beat)
+        self._dispatcher.serve(Method.PROPOSE, self._consensus.answer_propose)
+        self._dispatcher.serve(Method.BARRIER, self._consensus.answer_barrier)
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False
@@ -112,12 +112,12 @@ class ClusterControlPlane(ControlPlane):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
         await super().start()
         self._started = True
-        await self._parts.network.start(self._door)
+        await self._parts.network.start(self._dispatcher)
         self._membership.start()
 
     def follow(self, partitions: Partitions) -> None:
         super().follow(partitions)
-        self._door.partitions = partitions
+        self._dispatcher.partitions = partitions
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
         """See `ControlPlane`. Heartbeats start first, so that the controller does not fence the new incarnation."""
@@ -159,7 +159,7 @@ class ClusterControlPlane(ControlPlane):
         return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)
 
     def serve(self, method: Method, handler: CallHandler) -> None:
-        self._door.serve(method, handler)
+        self._dispatcher.serve(method, handler)
 
     def not_ready(self) -> Sequence[str]:
         reasons = []
@@ -217,7 +217,7 @@ class ClusterControlPlane(ControlPlane):
 
     async def stop(self) -> None:
         await self._membership.stop()
-        await self._judgements.stop()
+        await self._controller_proposals.stop()
         try:
             await super().stop()
         finally:

@@ -30,7 +30,7 @@ from flyq.storage.datadir.directory import translated
 from flyq.storage.manager import LogManager, OpenReport
 
 
-class Bounded(Protocol):
+class RequestConsensus(Protocol):
     """Consensus for one request, which has an end."""
 
     async def propose(self, command: bytes) -> Applied: ...
@@ -75,7 +75,7 @@ class ControlPlane(ABC):
     raft: RaftView
     frames: FrameSender | None = None
     calls: Calls | None = None
-    bounded: Callable[[float], Bounded] | None = None
+    bounded: Callable[[float], RequestConsensus] | None = None
     _watch: MetadataWatch
     _proposals: Proposals
 

@@ -20,7 +20,7 @@ from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotLeader
-from flyq.replica.core.lease import LEASE_SECONDS, Beat, Lease
+from flyq.replica.core.lease import LEASE_SECONDS, BrokerHeartbeat, Lease
 from flyq.replica.liveness.preferred import SETTLED_SECONDS, Preferred
 from flyq.replica.liveness.sessions import TICK_SECONDS, Sessions
 from flyq.replica.peers.calls import Method
@@ -70,7 +70,7 @@ class Membership:
         self._preferred = Preferred()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
-        self._judges_from = 0.0
+        self._grace_ends = 0.0
         self._asked: set[asyncio.Task[None]] = set()
         self._answered = asyncio.Event()
         self._stopped = False
@@ -112,10 +112,10 @@ class Membership:
     def _tick(self) -> None:
         now = self._clock.monotonic()
         if now - self._due >= LATE_SECONDS:
-            self._judges_from = now + GRACE_SECONDS
+            self._grace_ends = now + GRACE_SECONDS
         try:
             self._beat(now)
-            self._judge(now)
+            self._check_sessions(now)
         finally:
             if not self._stopped:
                 self._plan(now)
@@ -137,7 +137,7 @@ class Membership:
         self._asked.add(task)
         task.add_done_callback(self._asked.discard)
 
-    async def _ask(self, lease: Lease, leader: int, beat: Beat) -> None:
+    async def _ask(self, lease: Lease, leader: int, beat: BrokerHeartbeat) -> None:
         body = cbor.encode([VERSION, *beat])
         try:
             answer, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
@@ -147,7 +147,7 @@ class Membership:
         if fields == [beat.number]:
             self._hold(lease, beat)
 
-    def _hold(self, lease: Lease, beat: Beat) -> None:
+    def _hold(self, lease: Lease, beat: BrokerHeartbeat) -> None:
         lease.answered(beat.number)
         if lease is self._lease:
             self._answered.set()
@@ -168,7 +168,7 @@ class Membership:
         if self._sessions is not None:
             self._sessions.refused(peer, self._clock.monotonic())
 
-    def _heard(self, broker: int, beat: Beat, now: float) -> bool:
+    def _heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
         sessions = self._judging(now)
         if sessions is None:
             return False
@@ -184,9 +184,9 @@ class Membership:
             self._preferred = Preferred(settled_seconds=self._preferred_seconds)
         return self._sessions
 
-    def _judge(self, now: float) -> None:
+    def _check_sessions(self, now: float) -> None:
         sessions = self._judging(now)
-        if sessions is None or now < self._judges_from:
+        if sessions is None or now < self._grace_ends:
             return
         image = self._image()
         for command in sessions.tick(image, now):
@@ -196,7 +196,7 @@ class Membership:
             self._propose(elections)
 
 
-def decode_beat(body: bytes) -> Beat:
+def decode_beat(body: bytes) -> BrokerHeartbeat:
     """Raises `MalformedCbor`, `InvalidRequest`."""
     fields: Any = cbor.decode(body)
     if type(fields) is not list or len(fields) != 4 or fields[0] != VERSION:
@@ -204,4 +204,4 @@ def decode_beat(body: bytes) -> Beat:
     for value in fields:
         if type(value) is not int or not 0 <= value < 2**62:
             raise InvalidRequest(f"invalid heartbeat field {str(value)[:40]}")
-    return Beat(*fields[1:])
+    return BrokerHeartbeat(*fields[1:])

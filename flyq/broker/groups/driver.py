@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, TypeVar
 
-from flyq.groups.commits import Batch, Committing, Done
+from flyq.groups.commits import Batch, CommitQueue, Done
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment, Output, Propose
@@ -53,7 +53,7 @@ class GroupDriver:
         self._loop = asyncio.get_running_loop()
         self._image = image
         self.coordinator = GroupCoordinator(broker_id, image, self._moment())
-        self._commits = Committing()
+        self._commits = CommitQueue()
         self._gate = asyncio.Semaphore(MOST_PROPOSALS)
         self._tasks: set[asyncio.Task[None]] = set()
         self._proposed: set[Hashable] = set()

@@ -26,7 +26,7 @@ class Groups:
         self._control_plane = control_plane
         self._opened = partitions.internal_logs
         self.logs = OffsetsLogs(partitions.context, cluster_id)
-        self.shell = GroupDriver(
+        self.driver = GroupDriver(
             broker_id,
             image,
             clock,
@@ -34,7 +34,7 @@ class Groups:
             control_plane.consensus.propose,
         )
         control_plane.tell(self.logs.changed)
-        control_plane.tell(self.shell.changed)
+        control_plane.tell(self.driver.changed)
 
     async def start(self) -> None:
         """Take the logs over. Raises `StorageFailed`."""
@@ -42,8 +42,8 @@ class Groups:
 
     async def stop_requests(self) -> None:
         """Answer everybody who waits."""
-        await self.shell.stop()
+        await self.driver.stop()
 
     async def stop(self) -> None:
-        await self.shell.stop()
+        await self.driver.stop()
         await self.logs.stop()

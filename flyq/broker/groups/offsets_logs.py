@@ -207,14 +207,14 @@ class OffsetsLogs:
         partition.rebuilding = True
         self._stale.discard(number)  # first: another state may be restored while this one is written
         try:
-            self._fresh_size[number] = await self._context.run(self._write_anew, partition.log, state)
+            self._fresh_size[number] = await self._context.run(self._rewrite, partition.log, state)
         except BaseException:
             self._stale.add(number)  # and nobody reads half of it
             raise
         partition.rebuilding = self._task is None
         partition.advanced()
 
-    def _write_anew(self, log: Log, state: State) -> int:
+    def _rewrite(self, log: Log, state: State) -> int:
         """Worker; the log's size then."""
         log.reset_to(0)
         for batch in rebuilt(state):

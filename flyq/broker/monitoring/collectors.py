@@ -129,9 +129,9 @@ class BrokerCollector:
         yield one("flyq_log_damaged_copies_total", partitions.context.damaged_copies)
         yield one("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
         yield one("flyq_scrub_oldest_seconds", partitions.scrubber.oldest_seconds())
-        if partitions.shell is not None:
-            yield one("flyq_isr_shrinks_total", partitions.shell.isr_changes.shrinks)
-            yield one("flyq_isr_expands_total", partitions.shell.isr_changes.expands)
+        if partitions.driver is not None:
+            yield one("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
+            yield one("flyq_isr_expands_total", partitions.driver.isr_changes.expands)
         total = partitions.compactor.history.total
         yield reading("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
         yield one("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from typing import cast
 
-from flyq.broker.monitoring.lag import GroupLag, Place
+from flyq.broker.monitoring.lag import GroupLag, GroupPartition
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.model.errors import FlyqError
@@ -48,7 +48,7 @@ class History:
         self._wall_ms = wall_ms
         self._log_starts = log_starts
         self._samples: deque[SampleInfo] = deque(maxlen=KEPT_SAMPLES)
-        self._trends: dict[Place, array[int]] = {}
+        self._trends: dict[GroupPartition, array[int]] = {}
         self._tasks: tuple[asyncio.Task[None], ...] = ()
 
     def start(self) -> None:
@@ -94,7 +94,7 @@ class History:
             with contextlib.suppress(FlyqError):
                 self.remember(await self._lag.in_sync())
 
-    def remember(self, behind: Mapping[Place, int]) -> None:
+    def remember(self, behind: Mapping[GroupPartition, int]) -> None:
         """One more number for each partition of a group; those that are not among them are forgotten."""
         before, self._trends = self._trends, {}
         for place, records in islice(behind.items(), MOST_TRENDS):

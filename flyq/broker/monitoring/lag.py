@@ -46,7 +46,7 @@ class Lag(NamedTuple):
     seconds: float | None
 
 
-Place: TypeAlias = tuple[bytes, str, int]
+GroupPartition: TypeAlias = tuple[bytes, str, int]
 """Group, topic, partition."""
 
 
@@ -86,7 +86,7 @@ class GroupLag:
             self.rows = rows
             self._fresh_until = loop.time() + FRESH_SECONDS
 
-    async def in_sync(self) -> dict[Place, int]:
+    async def in_sync(self) -> dict[GroupPartition, int]:
         """Records behind in all copies here that are in sync: whoever leads a partition next knows what was before."""
         found, _ = await self._wanted(self._copies(led=False))
         return {
@@ -186,7 +186,7 @@ class GroupLag:
 
     def _coordinated(self) -> Iterator[Snapshot | None]:
         """The first `MOST_ROWS` groups of which this broker is the coordinator."""
-        groups, shell = self._context.image().groups, self._groups
+        groups, driver = self._context.image().groups, self._groups
         found: list[tuple[bytes, GroupState]] = []
         for partition in groups.partitions if groups is not None else ():
             if partition.coordinator == self._context.broker_id:
@@ -197,7 +197,7 @@ class GroupLag:
         yield reading("flyq_consumer_group_state", [(labels, 1) for labels in states])
         members = [(name, len(group.members)) for name, (_, group) in zip(names, found, strict=True)]
         yield reading("flyq_consumer_group_members", members)
-        rebalances = shell.coordinator.rebalances if shell is not None else {}
+        rebalances = driver.coordinator.rebalances if driver is not None else {}
         counts = [(name, rebalances.get(group_id, 0)) for name, (group_id, _) in zip(names, found, strict=True)]
         yield reading("flyq_consumer_group_rebalances_total", counts)
 

@@ -29,7 +29,7 @@ _MAY_WAIT = frozenset(
 """These take as long as what they wait for."""
 
 
-class _Slow(NamedTuple):
+class _SlowRequests(NamedTuple):
     """Slow requests of one API that are told together."""
 
     event: EventInfo
@@ -43,7 +43,7 @@ class RecentEvents:
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self._wall_ms = wall_ms
         self._kinds: dict[str, deque[EventInfo]] = {}
-        self._slow: dict[int, _Slow] = {}
+        self._slow: dict[int, _SlowRequests] = {}
         self._starts: dict[tuple[str, int], int] = {}
         self.leader_changes = 0
         """Partitions that got another leader since the start."""
@@ -65,9 +65,9 @@ class RecentEvents:
         if last is None or not 0 <= now - last.event.at_ms < SLOW_TOGETHER_MS:
             failed = f", and failed with error {error}" if error else ""
             self.add(SLOW, f"{api.name} took {seconds:.1f} s{failed}")
-            self._slow[api.key] = _Slow(self._kinds[SLOW][-1], 1, seconds)
+            self._slow[api.key] = _SlowRequests(self._kinds[SLOW][-1], 1, seconds)
             return
-        last = self._slow[api.key] = _Slow(last.event, last.times + 1, max(last.seconds, seconds))
+        last = self._slow[api.key] = _SlowRequests(last.event, last.times + 1, max(last.seconds, seconds))
         last.event.text = f"{last.times} {api.name} requests took up to {last.seconds:.1f} s"
 
     def log_starts(self, now: dict[tuple[str, int], int]) -> None:

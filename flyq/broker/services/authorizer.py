@@ -20,7 +20,7 @@ from flyq.model.messages.core import FetchRequest, Message, ProduceRequest, erro
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
 from flyq.model.security import ANONYMOUS, CLUSTER, Operation, ResourceKind, SecurityView
 from flyq.security.authz.authorizer import Authorizer, covers
-from flyq.security.authz.permissions import Each, Listing, Need, Permission
+from flyq.security.authz.permissions import Listing, Need, PerItem, Permission
 
 MAX_GRANTED = 100_000
 """Topics that are remembered as allowed, of all principals and APIs together; some 60 bytes each."""
@@ -159,7 +159,7 @@ class RequestAuthorizer:
         if error is not None:
             raise error
 
-    def _refused_items(self, operation: Protected, request: ServiceRequest, each: Each) -> dict[int, FlyqError]:
+    def _refused_items(self, operation: Protected, request: ServiceRequest, each: PerItem) -> dict[int, FlyqError]:
         """Place in the list -> why not. Neighbours of one topic are judged once."""
         refused: dict[int, FlyqError] = {}
         before: Any = None
@@ -181,7 +181,7 @@ class RequestAuthorizer:
         self,
         operation: Protected,
         request: ServiceRequest,
-        each: Each,
+        each: PerItem,
         refused: Mapping[int, FlyqError],
         handle: ServiceHandler,
     ) -> ServiceResult:

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import field
 
 from flyq.broker.cluster.cluster_consensus import Calls
-from flyq.broker.cluster.control_plane import Bounded
+from flyq.broker.cluster.control_plane import RequestConsensus
 from flyq.broker.cluster.raft_view import RaftView
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.broker.services.partition_health import Lags
@@ -190,9 +190,9 @@ class ClusterContext(BrokerContext):
     raft: RaftView | None = None
     """None on a standalone broker, as are `peer_calls` and `bounded`."""
     peer_calls: Calls | None = None
-    bounded: Callable[[float], Bounded] | None = None
+    bounded: Callable[[float], RequestConsensus] | None = None
 
-    def within(self, deadline: float | None) -> Bounded:
+    def within(self, deadline: float | None) -> RequestConsensus:
         """Return consensus for a request that ends at `deadline` (event loop time)."""
         return self.consensus if self.bounded is None or deadline is None else self.bounded(deadline)
 

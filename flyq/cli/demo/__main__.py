@@ -21,7 +21,7 @@ from flyq.cli.common.runtime import loop_factory, quiet_client
 from flyq.cli.demo.files import Rebuilt, SourceFile, messages_of, source_files
 from flyq.cli.demo.outage import Kill, say
 from flyq.host.clock import SystemClock
-from flyq.host.temporary import temporary_folder
+from flyq.host.temporary import temporary_directory
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB
@@ -158,7 +158,7 @@ async def run(root: str) -> int:
     say(f"{len(files):,} files, {size / 1e6:,.1f} MB of Python below {root}")
     clock = SystemClock()
     began = clock.monotonic()
-    with temporary_folder("flyq-demo-") as folder:
+    with temporary_directory("flyq-demo-") as folder:
         cluster = LocalCluster(folder, REPLICAS)
         try:
             async with cluster:

@@ -28,7 +28,7 @@ from flyq.model.config_input import normalize_config
 from flyq.model.errors import CorruptLog, UnknownPartition
 from flyq.model.topic_config import parse_topic_config
 from flyq.secondary.offline import find_files
-from flyq.storage.datadir.directory import FOLDER_META, partition_folders
+from flyq.storage.datadir.directory import DIRECTORY_META, partition_directories
 from flyq.storage.segment.scan import Damage
 from flyq.storage.tools import offline
 from flyq.storage.tools import verify as offline_verify
@@ -185,9 +185,9 @@ def _folders(path: str) -> list[str]:
     path = path.rstrip("/") or "/"
     if not FS.exists(path):
         raise UnknownPartition(f"{path} does not exist; specify a data directory, a partition directory or a .log file")
-    if not FS.exists(f"{path}/{FOLDER_META}"):
+    if not FS.exists(f"{path}/{DIRECTORY_META}"):
         return [path]
-    folders = [f"{path}/{name}" for name in sorted(partition_folders(FS, path))]
+    folders = [f"{path}/{name}" for name in sorted(partition_directories(FS, path))]
     if not folders:
         raise UnknownPartition(f"{path} contains no partitions")
     return folders
@@ -198,8 +198,8 @@ def _locked(path: str) -> Iterator[None]:
     """Keep brokers away from the data folder that holds `path`. Raises `DataFolderLocked` when one runs."""
     folder = path.rstrip("/")
     for _ in range(3):  # a log file, its partition, the data folder
-        if FS.exists(f"{folder}/{FOLDER_META}"):
-            lock = FS.lock_folder(folder)
+        if FS.exists(f"{folder}/{DIRECTORY_META}"):
+            lock = FS.lock_directory(folder)
             try:
                 yield
             finally:

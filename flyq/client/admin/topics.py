@@ -9,7 +9,7 @@ import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import Led, ask_leaders, first_error, list_offsets
+from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error, list_offsets
 from flyq.model.errors import FlyqError, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import core as m
@@ -101,7 +101,7 @@ class TopicAdmin:
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int
     ) -> dict[TopicPartition, int]:
-        async def ask(connection: Connection, partitions: list[Led]) -> list[lm.DeleteRecordsResult]:
+        async def ask(connection: Connection, partitions: list[LeaderRef]) -> list[lm.DeleteRecordsResult]:
             wanted = [lm.DeleteRecordsPartition(led.topic_id, led.tp.partition, before[led.tp]) for led in partitions]
             request = lm.DeleteRecordsRequest(wanted, timeout_ms)
             response, _ = await self._cluster.request(

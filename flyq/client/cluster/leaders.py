@@ -23,7 +23,7 @@ from flyq.protocol import apis
 R = TypeVar("R", bound=PartitionResult)
 
 
-class Led(NamedTuple):
+class LeaderRef(NamedTuple):
     """A partition and what a request to its leader must name."""
 
     tp: TopicPartition
@@ -31,15 +31,15 @@ class Led(NamedTuple):
     leader_epoch: int
 
 
-Ask = Callable[[Connection, list[Led]], Awaitable[list[R]]]
+Ask = Callable[[Connection, list[LeaderRef]], Awaitable[list[R]]]
 """Asks one broker about some of its partitions; one result each, in order."""
 
 
 async def locate(
     cluster: Cluster, tps: Iterable[TopicPartition]
-) -> tuple[dict[int, list[Led]], dict[TopicPartition, FlyqError]]:
+) -> tuple[dict[int, list[LeaderRef]], dict[TopicPartition, FlyqError]]:
     """Partitions by their leader, and those without one."""
-    found: dict[int, list[Led]] = {}
+    found: dict[int, list[LeaderRef]] = {}
     errors: dict[TopicPartition, FlyqError] = {}
     for tp in tps:
         try:
@@ -56,7 +56,7 @@ async def locate(
         if leader is None:
             errors[tp] = NotLeader(view.no_leader(tp.partition))
         else:
-            found.setdefault(leader, []).append(Led(tp, view.topic_id, epoch))
+            found.setdefault(leader, []).append(LeaderRef(tp, view.topic_id, epoch))
     return found, errors
 
 
@@ -96,7 +96,7 @@ async def _refresh(cluster: Cluster, tps: Iterable[TopicPartition]) -> None:
 
 
 async def _ask_or_move_on(
-    cluster: Cluster, broker: int, partitions: list[Led], ask: Ask[R], deadline: float
+    cluster: Cluster, broker: int, partitions: list[LeaderRef], ask: Ask[R], deadline: float
 ) -> dict[TopicPartition, R | FlyqError]:
     """Ask a broker. When it keeps silent others are asked who leads by now; what has moved is not waited for."""
     asking = asyncio.ensure_future(_ask_one(cluster, broker, partitions, ask, deadline))
@@ -122,7 +122,7 @@ async def _ask_or_move_on(
 
 
 async def _ask_one(
-    cluster: Cluster, broker: int, partitions: list[Led], ask: Ask[R], deadline: float
+    cluster: Cluster, broker: int, partitions: list[LeaderRef], ask: Ask[R], deadline: float
 ) -> dict[TopicPartition, R | FlyqError]:
     outcome: dict[TopicPartition, R | FlyqError] = {}
     try:
@@ -140,7 +140,7 @@ async def _ask_one(
     return outcome
 
 
-def _classify(cluster: Cluster, led: Led, result: R) -> R | FlyqError:
+def _classify(cluster: Cluster, led: LeaderRef, result: R) -> R | FlyqError:
     if not result.error:
         return result
     error = error_from_code(result.error, result.message, result.details)
@@ -154,7 +154,7 @@ async def list_offsets(
 ) -> dict[TopicPartition, OffsetResult | FlyqError]:
     """Offsets at AT_EARLIEST, AT_LATEST, AT_LOG_END or a timestamp."""
 
-    async def ask(connection: Connection, partitions: list[Led]) -> list[OffsetResult]:
+    async def ask(connection: Connection, partitions: list[LeaderRef]) -> list[OffsetResult]:
         queries = [OffsetQuery(led.topic_id, led.tp.partition, at[led.tp], led.leader_epoch) for led in partitions]
         response, _ = await cluster.request(
             connection, apis.LIST_OFFSETS, ListOffsetsRequest(queries), ListOffsetsResponse

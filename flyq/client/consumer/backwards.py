@@ -7,7 +7,7 @@ from itertools import pairwise
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import Led, ask_leaders, first_error, list_offsets
+from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error, list_offsets
 from flyq.client.consumer.decode import check, to_records
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
@@ -59,7 +59,7 @@ class _BackwardReader:
     async def _fetch(self) -> memoryview:
         payloads: list[memoryview] = []
 
-        async def ask(connection: Connection, led: list[Led]) -> list[FetchResult]:
+        async def ask(connection: Connection, led: list[LeaderRef]) -> list[FetchResult]:
             part = FetchPartition(led[0].topic_id, self.tp.partition, self._end, self._bytes, led[0].leader_epoch)
             request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
             response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)

@@ -54,12 +54,12 @@ class PartitionState:
     """One partition; see the module. `error` is raised to the user when he comes to it, until he seeks or skips;
     `reset` is a look-up of the position that is to be made. `moves` counts how often it was sent elsewhere
     (the last time to `moved_to`), `generation` also how often what it had received was dropped to be read again.
-    `anew`: it was sent there because its offset was not in the log; who keeps offsets takes it back."""
+    `was_reset`: the position was reset because it was out of range; the group assignment clears this."""
 
     __slots__ = (
-        "anew", "attempts", "buffered", "empty", "error", "fetch_from", "generation", "high_watermark", "in_flight",
-        "last_epoch", "log_start", "moved_to", "moves", "paused", "position", "ready", "reset", "retry_at", "skip_to",
-        "topic_id", "tp", "trouble",
+        "attempts", "buffered", "empty", "error", "fetch_from", "generation", "high_watermark", "in_flight",
+        "last_epoch", "log_start", "moved_to", "moves", "paused", "position", "ready", "reset", "retry_at",
+        "skip_to", "topic_id", "tp", "trouble", "was_reset",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, topic_id: int) -> None:
@@ -67,7 +67,7 @@ class PartitionState:
         self.topic_id = topic_id
         self.position = -1
         self.moved_to = -1
-        self.anew = False
+        self.was_reset = False
         self.empty = range(0)
         """The offsets after the last decoded record that compaction has left without records."""
         self.fetch_from = -1
@@ -227,9 +227,9 @@ class FetchState:
             and state.buffered < self._settings.max_partition_fetch_bytes
         )
 
-    def _plan(self, states: Sequence[tuple[PartitionState, PartitionView]], under_way: int) -> FetchPlan:
+    def _plan(self, states: Sequence[tuple[PartitionState, PartitionView]], in_progress: int) -> FetchPlan:
         settings = self._settings
-        room = settings.fetch_max_bytes if not under_way else settings.fetch_max_bytes // 4
+        room = settings.fetch_max_bytes if not in_progress else settings.fetch_max_bytes // 4
         partitions = [
             FetchPartition(
                 state.topic_id, state.tp.partition, state.fetch_from, settings.max_partition_fetch_bytes,

@@ -12,7 +12,7 @@ import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import Led, ask_leaders, first_error
+from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error
 from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
@@ -111,7 +111,7 @@ class _LagQuery:
         """Is something of it to be asked again?"""
         return tp in self._open
 
-    async def ask(self, connection: Connection, led: list[Led]) -> list[FetchResult]:
+    async def ask(self, connection: Connection, led: list[LeaderRef]) -> list[FetchResult]:
         """One broker about its partitions."""
         parts = [FetchPartition(x.topic_id, x.tp.partition, self._at[x.tp], 1, x.leader_epoch) for x in led]
         request = FetchRequest(parts, 0, 1, _ANSWER_BYTES if self._times else 1)

@@ -13,7 +13,7 @@ import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import Led, ask_leaders, first_error
+from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error
 from flyq.client.consumer.decode import check, to_records
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
@@ -36,7 +36,7 @@ _AT_ONCE = 8
 _BATCH_BYTES = 1 << 20
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class LookupQuery(msgspec.Struct, frozen=True):
     field: str
     value: bytes
     prefix: bool
@@ -54,7 +54,7 @@ def wanted(
     newest_first: bool,
     limit: int | None,
     start: Mapping[int, int] | None,
-) -> Wanted:
+) -> LookupQuery:
     if not isinstance(value, bytes | str) or not isinstance(field, str):
         raise UsageError("the lookup field must be str, and the value bytes or str")
     data = value.encode() if isinstance(value, str) else value
@@ -66,11 +66,11 @@ def wanted(
     for partition, offset in places.items():
         if type(offset) is not int or not 0 <= offset < 2**63:
             raise UsageError(f"start must map partition numbers to offsets; got {offset!r} for {partition!r}")
-    return Wanted(field, data, prefix, newest_first, limit, places)
+    return LookupQuery(field, data, prefix, newest_first, limit, places)
 
 
 class _Stream:
-    def __init__(self, cluster: Cluster, tp: TopicPartition, what: Wanted) -> None:
+    def __init__(self, cluster: Cluster, tp: TopicPartition, what: LookupQuery) -> None:
         self.records: deque[ConsumerRecord] = deque()
         self._cluster = cluster
         self._tp = tp
@@ -108,7 +108,7 @@ class _Stream:
         what, payloads = self._what, [memoryview(b"")]
         limit = MAX_LOOKUP_HITS if what.limit is None else max(1, min(what.limit, MAX_LOOKUP_HITS))
 
-        async def ask(connection: Connection, led: list[Led]) -> list[LookupResult]:
+        async def ask(connection: Connection, led: list[LeaderRef]) -> list[LookupResult]:
             part = LookupPartition(led[0].topic_id, self._tp.partition, self._start, led[0].leader_epoch)
             request = LookupRequest([part], what.field, what.value, what.prefix, what.newest_first, limit, _BATCH_BYTES)
             response, payload = await self._cluster.request(connection, apis.LOOKUP, request, LookupResponse)
@@ -123,7 +123,7 @@ class _Stream:
 
 
 async def look_up(
-    cluster: Cluster, topic: str, what: Wanted, partitions: Iterable[int] | None = None
+    cluster: Cluster, topic: str, what: LookupQuery, partitions: Iterable[int] | None = None
 ) -> AsyncIterator[ConsumerRecord]:
     """The records, by timestamp between partitions. Raises `UnknownIndex`, `UnknownTopic`, `UnknownPartition`,
     `CorruptBatch`, and what no retry helps against."""

@@ -61,7 +61,7 @@ class PositionResolver:
             "offset_reset", f"{why}; resetting to {to} offset", old=state.fetch_from, **state.where()
         )
         self.state.look_up(state, reset)
-        state.anew = True
+        state.was_reset = True
         self._work.set()
 
     def out_of_range(self, state: PartitionState, error: OffsetOutOfRange) -> None:

@@ -115,8 +115,8 @@ class AssignedPartition:
                 self.done = OffsetAndMetadata(self.state.empty.stop, self.done.metadata)
 
     def _sent_elsewhere(self, state: PartitionState) -> None:
-        if state.anew and state.moved_to >= 0:
-            state.anew = False
+        if state.was_reset and state.moved_to >= 0:
+            state.was_reset = False
             self.resume = state.moved_to
 
     def _resume(self) -> None:
@@ -147,7 +147,7 @@ class AssignedPartition:
         """The user has sought: that is where the group goes on. What is in hand counts no more."""
         self.handed = self.tracker = self.resume = None
         if self.state is not None:
-            self.state.anew = False
+            self.state.was_reset = False
         self.top = -1
         self.done = OffsetAndMetadata(offset)
 

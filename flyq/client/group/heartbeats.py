@@ -36,7 +36,7 @@ LOOK_SECONDS = 1.0
 CLOSE_SECONDS = 2.0
 
 
-class _Quiet(Notifier):
+class _CountingNotifier(Notifier):
     """Only counts events: the application's own connections already report them."""
 
     def emit(self, kind: str, message: str, *, quiet: bool = False, **facts: Any) -> None:
@@ -98,7 +98,7 @@ class Heartbeats:
     async def _main(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
-        self._cluster = cluster = self._make_cluster(_Quiet())
+        self._cluster = cluster = self._make_cluster(_CountingNotifier())
         self._started.set()
         try:
             await self._stop.wait()

@@ -157,7 +157,7 @@ class GroupMember:
         """The application asks for records, or says that it is alive."""
         self._polled_at = now
         if self.state is State.IDLE:
-            self._join_anew(now)
+            self._join_as_new_member(now)
 
     def commit_stamp(self) -> tuple[bytes, int, int]:
         """(member, epoch, seq) of a new commit; a retry keeps them (O1)."""
@@ -308,7 +308,7 @@ class GroupMember:
         if isinstance(error, FencedMember) or (isinstance(error, NotAuthorized) and self.state is State.MEMBER):
             self._drop(error.message)
             self._send(LEAVE, now)  # others need not wait for the rest of its session
-            self._join_anew(now)
+            self._join_as_new_member(now)
         elif isinstance(error, UnknownMember) and request.epoch != JOIN:
             self._lose(error.message, now)
         if isinstance(error, UnknownMember | FencedMember):
@@ -328,7 +328,7 @@ class GroupMember:
     def _lose(self, reason: str, now: float) -> None:
         """Everything is somebody else's; join under a new id."""
         self._drop(reason)
-        self._join_anew(now)
+        self._join_as_new_member(now)
 
     def _drop(self, reason: str) -> None:
         lost = tuple(sorted(self.owned))
@@ -338,7 +338,7 @@ class GroupMember:
         if lost:
             self._out.append(Lost(lost, reason))
 
-    def _join_anew(self, now: float) -> None:
+    def _join_as_new_member(self, now: float) -> None:
         self.state = State.JOINING
         self.member_id = self._new_id()
         self.epoch = JOIN

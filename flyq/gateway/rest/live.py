@@ -45,7 +45,7 @@ _UNSENT = 64 * KIB
 _NOT_FOLLOWED = ("/v1/live", "/v1/binary")
 
 
-class Live:
+class LiveStreams:
     """`serve` is the handler. `stop` ends all streams. `who` tells who sends a request, as of now: a page may stay open
     for longer than its login is good; raises `FlyqError` when it is not. Answers count for the quotas of `registry`."""
 
@@ -100,7 +100,7 @@ class Live:
 class _Stream:
     """One page."""
 
-    def __init__(self, live: Live, request: web.Request, paths: list[URL], every: int, owner: str) -> None:
+    def __init__(self, live: LiveStreams, request: web.Request, paths: list[URL], every: int, owner: str) -> None:
         """`owner`: a principal, empty = a stranger."""
         self.owner = owner
         self._live = live

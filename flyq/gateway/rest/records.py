@@ -35,7 +35,7 @@ _READ_BYTES = 256 * KIB
 _TIME = 2**53
 
 
-class _Place(NamedTuple):
+class _ReadRange(NamedTuple):
     """A partition, where what can be read of it begins and ends, and where to begin."""
 
     topic_id: int
@@ -85,7 +85,7 @@ class RestRecords:
             }
         )
 
-    async def _forwards(self, request: web.Request, place: _Place, wanted: PageRequest, until: float) -> Page:
+    async def _forwards(self, request: web.Request, place: _ReadRange, wanted: PageRequest, until: float) -> Page:
         page = Page([], place.at, 0)
         loop = asyncio.get_running_loop()
         async with self._gate:
@@ -96,7 +96,7 @@ class RestRecords:
                 page = await asyncio.to_thread(take, data, page, wanted, place.high)
         return page
 
-    async def _backwards(self, request: web.Request, place: _Place, wanted: PageRequest, until: float) -> Page:
+    async def _backwards(self, request: web.Request, place: _ReadRange, wanted: PageRequest, until: float) -> Page:
         page = Page([], place.at, 0)
         loop = asyncio.get_running_loop()
         async with self._gate:
@@ -107,7 +107,7 @@ class RestRecords:
                 page = await asyncio.to_thread(take_before, data, page, wanted, place.low)
         return page
 
-    async def _fetch(self, request: web.Request, place: _Place, offset: int, *, backwards: bool = False) -> Buffer:
+    async def _fetch(self, request: web.Request, place: _ReadRange, offset: int, *, backwards: bool = False) -> Buffer:
         part = m.FetchPartition(place.topic_id, place.partition, offset, _READ_BYTES)
         fetch = m.FetchRequest([part], 0, backwards=backwards)
         found, data = await self._ask(request, apis.FETCH, fetch, m.FetchResponse)
@@ -116,7 +116,7 @@ class RestRecords:
             raise error_from_code(result.error, result.message, result.details)
         return data
 
-    async def _places(self, request: web.Request, start: str) -> list[_Place]:
+    async def _places(self, request: web.Request, start: str) -> list[_ReadRange]:
         """The partitions that are asked for, and the offset that `start` means in each."""
         name = request.match_info["name"][:255]
         found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]), m.MetadataResponse)
@@ -137,7 +137,7 @@ class RestRecords:
         for at, partition in enumerate(chosen):
             low, high, *more = (r.offset for r in offsets.partitions[at * len(questions) : (at + 1) * len(questions)])
             begin = cursor[partition] if cursor else _offset(start, low, high, more)
-            places.append(_Place(topic.topic_id, partition, low, high, min(max(begin, low), high)))
+            places.append(_ReadRange(topic.topic_id, partition, low, high, min(max(begin, low), high)))
         return places
 
 
@@ -179,7 +179,7 @@ def _cursor(text: str, count: int) -> dict[int, int]:
 
 
 def _merged(
-    places: list[_Place], pages: list[Page], limit: int, backwards: bool
+    places: list[_ReadRange], pages: list[Page], limit: int, backwards: bool
 ) -> tuple[list[dict[str, Any]], list[int]]:
     """The first records of all by their times, in the order of offsets within a partition; and where each partition
     goes on."""

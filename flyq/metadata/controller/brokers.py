@@ -35,10 +35,10 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
     lossy, damaged = set(command.lossy), set(command.damaged)
     fenced = image.fenced - {command.broker_id}
 
-    def judge(partition: PartitionState, min_insync: int) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int) -> PartitionState:
         return _reregistered(image, partition, min_insync, command.broker_id, old_life, lossy, damaged, fenced)
 
-    records = _each_partition(image, command.broker_id, judge)
+    records = _each_partition(image, command.broker_id, transition)
     records += coordinators_after(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
     return (BrokerRegistered(broker), *records), Reply({"incarnation": command.incarnation, "old_life": old_life})
 

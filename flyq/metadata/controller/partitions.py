@@ -27,14 +27,14 @@ from flyq.model.errors import MetadataConflict, NotEnoughReplicas, UnknownTopicI
 from flyq.model.ids import PartitionId
 
 Named = TypeVar("Named", IsrProposal, LedPartition)
-Judge = Callable[[PartitionState, int, Named], PartitionState]
+Transition = Callable[[PartitionState, int, Named], PartitionState]
 
 
 def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
     """M3: applied at exactly the epochs that it names. A refused proposal uses up its partition epoch, so every copy
     of it is dead."""
 
-    def judge(partition: PartitionState, min_insync: int, proposal: IsrProposal) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, proposal: IsrProposal) -> PartitionState:
         if (
             proposal.leader_epoch != partition.leader_epoch
             or proposal.partition_epoch != partition.partition_epoch
@@ -48,7 +48,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
             return changed
         return msgspec.structs.replace(partition, partition_epoch=partition.partition_epoch + 1)
 
-    return _judge_each(image, command.proposals, judge)
+    return _decide_each(image, command.proposals, transition)
 
 
 def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProposal) -> bool:
@@ -65,7 +65,7 @@ def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProp
 def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
     """M4: only when somebody else may lead."""
 
-    def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         if partition.leader != command.broker_id or partition.leader_epoch != named.leader_epoch:
             return partition
         others = {*partition.isr, *partition.elr} - {command.broker_id}
@@ -74,7 +74,7 @@ def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
         isr = [member for member in partition.isr if member != command.broker_id]
         return change_isr(image, partition, isr, min_insync)
 
-    return _judge_each(image, command.partitions, judge)
+    return _decide_each(image, command.partitions, transition)
 
 
 def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Decision:
@@ -84,7 +84,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
     if broker is None or broker.incarnation != command.incarnation:
         raise MetadataConflict(f"broker {command.broker_id} is not registered with incarnation {command.incarnation}")
 
-    def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         if command.broker_id not in partition.replicas or partition.leader_epoch != named.leader_epoch:
             return partition
         isr = [member for member in partition.isr if member != command.broker_id]
@@ -95,13 +95,13 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
             settled, leader_epoch=settled.leader_epoch + 1, partition_epoch=settled.partition_epoch + 1
         )
 
-    return _judge_each(image, command.partitions, judge)
+    return _decide_each(image, command.partitions, transition)
 
 
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
     """M8: back to the first replica, if it is in sync and live."""
 
-    def judge(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         first = partition.replicas[0]
         if (
             partition.leader_epoch != named.leader_epoch
@@ -117,7 +117,7 @@ def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -
             partition_epoch=partition.partition_epoch + 1,
         )
 
-    return _judge_each(image, command.partitions, judge)
+    return _decide_each(image, command.partitions, transition)
 
 
 def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -> Decision:
@@ -138,7 +138,7 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
     return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"leader_epoch": after.leader_epoch})
 
 
-def _judge_each(image: MetadataImage, entries: Iterable[Named], judge: Judge[Named]) -> Decision:
+def _decide_each(image: MetadataImage, entries: Iterable[Named], transition: Transition[Named]) -> Decision:
     """Each entry against what the entries before it have left; the reply tells which changed something."""
     states: dict[PartitionId, PartitionState] = {}
     results = []
@@ -149,7 +149,7 @@ def _judge_each(image: MetadataImage, entries: Iterable[Named], judge: Judge[Nam
             results.append(False)
             continue
         min_insync = image.min_insync(image.topics_by_id[entry.topic_id])
-        after = states[partition_id] = judge(before, min_insync, entry)
+        after = states[partition_id] = transition(before, min_insync, entry)
         results.append(after is not before)
     changed: dict[int, list[PartitionState]] = {}
     for partition_id, state in sorted(states.items()):

@@ -48,10 +48,10 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
             f"{command.replication_factor}"
         )
     configs = MappingProxyType(checked_configs(command.configs))
-    shell = TopicState(name, index, configs, (), command.time_ms)
+    empty = TopicState(name, index, configs, (), command.time_ms)
     ring = list(image.brokers.values())
     replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
-    topic = msgspec.structs.replace(shell, partitions=_new_partitions(image, shell, 0, replicas))
+    topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
     offsets = topic_created(image, index, topic)
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
 

@@ -307,7 +307,7 @@ class TlsTransport:
     def _broken(self, peer: int, error: FlyqError) -> None:
         self._note(RefusedError(Refusal.FRAME, error.message), peer, "connected")
 
-    # -- upkeep ---------------------------------------------------------------------------------------------
+    # -- maintenance ----------------------------------------------------------------------------------------
 
     def _schedule_tick(self) -> None:
         loop = asyncio.get_running_loop()

@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 from flyq.host.clock import Clock
 from flyq.raft.core.machine import Machine
-from flyq.raft.machine_types import Boot, Event, Propose, RaftConfig, Ready, Received, Tick
+from flyq.raft.machine_types import Event, LoadedState, Propose, RaftConfig, Ready, Received, Tick
 from flyq.raft.messages import Message
 
 
 class Engine:
     """Timestamps events and batches the proposals of one turn."""
 
-    def __init__(self, config: RaftConfig, boot: Boot, clock: Clock, random: Callable[[], float]) -> None:
+    def __init__(self, config: RaftConfig, boot: LoadedState, clock: Clock, random: Callable[[], float]) -> None:
         self._clock = clock
         self.machine = Machine(config, boot, self.now(), random)
         self._queued: list[Propose] = []

@@ -24,7 +24,18 @@ from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.core.progress import Progress
 from flyq.raft.core.rejoin import Rejoin
 from flyq.raft.journal_format import Entry
-from flyq.raft.machine_types import MS, Boot, Outcome, RaftBroken, RaftConfig, Ready, Result, Role, SnapshotData, Status
+from flyq.raft.machine_types import (
+    MS,
+    LoadedState,
+    Outcome,
+    RaftBroken,
+    RaftConfig,
+    Ready,
+    Result,
+    Role,
+    SnapshotData,
+    Status,
+)
 
 _TERM_NOT_ADOPTED = (
     messages.Hello,
@@ -38,7 +49,7 @@ _TERM_NOT_ADOPTED = (
 class Machine:
     """`boot` is the state loaded from disk. `random` returns numbers in [0, 1)."""
 
-    def __init__(self, config: RaftConfig, boot: Boot, now: int, random: Callable[[], float]) -> None:
+    def __init__(self, config: RaftConfig, boot: LoadedState, now: int, random: Callable[[], float]) -> None:
         self.config, self.id = config.validate(), config.node_id
         self._now, self._random = now, random
         self._state = state = PersistentState(config, boot)

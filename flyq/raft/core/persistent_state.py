@@ -8,8 +8,8 @@ from flyq.raft.core.raft_log import RaftLog, total_cost
 from flyq.raft.machine_types import (
     MS,
     AppendGroup,
-    Boot,
     InstallSnapshot,
+    LoadedState,
     NoteCommit,
     RaftBroken,
     RaftConfig,
@@ -26,7 +26,7 @@ from flyq.raft.machine_types import (
 class PersistentState:
     """Changes take effect in memory at once. Each queues a numbered step, durable when `done_seq` reaches it."""
 
-    def __init__(self, config: RaftConfig, boot: Boot) -> None:
+    def __init__(self, config: RaftConfig, boot: LoadedState) -> None:
         self.config = config
         self.term, self.vote = boot.term, boot.vote
         self.full = boot.full

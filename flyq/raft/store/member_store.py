@@ -17,8 +17,8 @@ from flyq.model.errors import CorruptState, InvalidRequest
 from flyq.raft.journal_format import RESTORE
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
     InstallSnapshot,
+    LoadedState,
     NoteCommit,
     SaveSnapshot,
     SetMarker,
@@ -67,7 +67,7 @@ class MemberStore(RaftStore):
             replace(self._fs, self._marker_path, encode_marker(self._identity))
             self._fs.sync_dir(self._folder.rpartition("/")[0])
 
-    def load_member(self) -> Boot:
+    def load_member(self) -> LoadedState:
         """Read, check and make durable what is there (RF3, RF3a). Without the marker: a node that must rejoin, with
         what it has. Raises `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull`, `StorageFailed`; each
         says which file and what to do."""
@@ -84,7 +84,7 @@ class MemberStore(RaftStore):
             hint = self._hints.load() if full else 0  # a rejoining node need not have what was committed
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
-            return Boot(state.term, state.vote, snapshot, entries, hint, full, loss_accepted and not full)
+            return LoadedState(state.term, state.vote, snapshot, entries, hint, full, loss_accepted and not full)
 
     def _take_acceptance(self) -> bool:
         """The file goes before it has any effect: what was accepted once must not hold for another accident."""

@@ -17,7 +17,7 @@ from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnly
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import RESTORE, SALT_SIZE, Entry, JournalHeader, scan
-from flyq.raft.machine_types import AppendGroup, Boot, NoteCommit, SaveSnapshot, SnapshotData, Step
+from flyq.raft.machine_types import AppendGroup, LoadedState, NoteCommit, SaveSnapshot, SnapshotData, Step
 from flyq.raft.store.journal import Journal, RandomBytes, check_room, replace
 from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
@@ -261,7 +261,7 @@ class RaftStore(ABC):
 class StandaloneStore(RaftStore):
     """The files of a standalone broker. There is no term file, and every durable entry is committed."""
 
-    def load(self, *, create: bool) -> Boot:
+    def load(self, *, create: bool) -> LoadedState:
         """Read and validate the files, and make them durable (RF3, RF3a, RF5).
 
         Args:
@@ -288,7 +288,7 @@ class StandaloneStore(RaftStore):
                 raise ForeignFolder(f"{self._folder} belongs to a member of a cluster and cannot be started standalone")
             if hint != self.journal.end_index:
                 self._hints.replace(self.journal.end_index)
-            return Boot(snapshot=snapshot, entries=entries, commit=self.journal.end_index)
+            return LoadedState(snapshot=snapshot, entries=entries, commit=self.journal.end_index)
 
     def execute(self, step: Step) -> None:
         """See `RaftStore.execute`. Only appends and snapshots are stored."""

@@ -21,7 +21,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
 from flyq.replica.core.messages import PartitionPush, PeerFrame, asks_only
-from flyq.replica.core.outputs import Answer, Now, Outbox, Step
+from flyq.replica.core.outputs import Now, Outbox, Step, WriteOutcome
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
@@ -42,7 +42,7 @@ class Outputs(msgspec.Struct, frozen=True):
     frames: list[tuple[int, PeerFrame]]
     steps: list[tuple[PartitionId, Step]]
     commands: list[Command]
-    answers: list[Answer]
+    answers: list[WriteOutcome]
     advanced: list[PartitionId]
     fatal: FlyqError | None
 

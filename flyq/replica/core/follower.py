@@ -1,8 +1,8 @@
 """The follower state machine for one partition and leader epoch (F1 to F6, L10).
 
-A push is validated again after each step that it requires, because truncation can invalidate earlier checks. `_judge`
-therefore depends only on the log and `matched`. Logs are compared offset by offset, because one compacted batch may
-span many local batches.
+A push is validated again after each step that it requires, because truncation can invalidate earlier checks.
+`_validate_push` therefore depends only on the log and `matched`. Logs are compared offset by offset, because one
+compacted batch may span many local batches.
 
 Invariants: `matched` <= LEO, and the log below it equals the leader's. Only F2 and F4 truncate, and never below the
 local high watermark (I8).
@@ -102,7 +102,7 @@ class Follower:
         while self._held and self._store.busy is None:
             push, batches = self._held[0]
             try:
-                done = self._judge(push, batches, now)
+                done = self._validate_push(push, batches, now)
             except CorruptLog:
                 raise  # S5
             except StorageFailed as error:
@@ -116,7 +116,7 @@ class Follower:
         if not self._held and self._store.busy is None:
             self._follow_start()
 
-    def _judge(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
+    def _validate_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """True when the push is dealt with, False when a step has to come first."""
         log = self._store.log
         if self._start_is_void(push):

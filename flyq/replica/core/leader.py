@@ -24,7 +24,7 @@ from flyq.model.errors import (
 )
 from flyq.replica.core.isr import IsrProposer, least, may_join, must_leave, new_high_watermark, quorum
 from flyq.replica.core.messages import NONE, PartitionAck
-from flyq.replica.core.outputs import Answer, FlushAll, MoveStart, Now, ReadAhead, Step
+from flyq.replica.core.outputs import FlushAll, MoveStart, Now, ReadAhead, Step, WriteOutcome
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
@@ -88,7 +88,7 @@ class Leader:
         self.pusher.tail.clear()
         self.produce_queue.fail()
         for _, request in self._starts:
-            self._store.out.answers.append(Answer(request, error=_not_leader(self._store)))
+            self._store.out.answers.append(WriteOutcome(request, error=_not_leader(self._store)))
         self._starts.clear()
 
     # -- produce ----------------------------------------------------------------------------------------------
@@ -235,7 +235,7 @@ class Leader:
             starts, self._starts = self._starts, []
             self._wanted_start = NONE
             for _, request in starts:
-                self._store.out.answers.append(Answer(request, error=error))
+                self._store.out.answers.append(WriteOutcome(request, error=error))
             return
         self.produce_queue.refuse_first(error)
         self.produce_queue.full_since = now.seconds
@@ -304,7 +304,7 @@ class Leader:
         reached = least(start, self._shared.me, self._members, lambda b: self.pusher.followers[b].log_start)
         for entry in [entry for entry in self._starts if entry[0] <= reached]:
             self._starts.remove(entry)
-            self._store.out.answers.append(Answer(entry[1], start, start))
+            self._store.out.answers.append(WriteOutcome(entry[1], start, start))
 
     # -- reads --------------------------------------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ MAX_OPEN = 16
 """Heartbeats without an answer that are remembered."""
 
 
-class Beat(NamedTuple):
+class BrokerHeartbeat(NamedTuple):
     """One heartbeat to the Raft leader (B5)."""
 
     number: int
@@ -33,7 +33,7 @@ class Lease:
         self._newest_answered = float("-inf")
         self._next = float("-inf")
 
-    def beat(self, now: float, applied_index: int) -> Beat | None:
+    def beat(self, now: float, applied_index: int) -> BrokerHeartbeat | None:
         """The heartbeat that is due now, if one is."""
         if now < self._next:
             return None
@@ -42,7 +42,7 @@ class Lease:
         self._sent[self._number] = now
         if len(self._sent) > MAX_OPEN:
             del self._sent[next(iter(self._sent))]
-        return Beat(self._number, self._incarnation, applied_index)
+        return BrokerHeartbeat(self._number, self._incarnation, applied_index)
 
     def answered(self, number: int) -> None:
         """The Raft leader has answered heartbeat `number`."""

@@ -124,7 +124,7 @@ class MarkDamaged(Step, frozen=True):
     """S5: say durably that this copy met damage."""
 
 
-class Answer(msgspec.Struct, frozen=True, gc=False):
+class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
     """The outcome of the produce or DeleteRecords request `request`: offsets [base_offset, next_offset) or an error.
     `offsets` are those of its batches when they do not follow each other (some were in the log already). One for every
     request; for acks=0 it says only that its bytes are free."""
@@ -155,7 +155,7 @@ class Outbox:
         """Partitions led here whose followers may have to be sent something: once, when all inputs of this moment are
         in, so that appends, acks and news of a partition share a push."""
         self.steps: list[tuple[PartitionId, Step]] = []
-        self.answers: list[Answer] = []
+        self.answers: list[WriteOutcome] = []
         self.isr_proposals: list[IsrProposal] = []
         self.resigns: list[LedPartition] = []
         self.drops: list[LedPartition] = []

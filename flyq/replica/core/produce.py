@@ -27,7 +27,7 @@ from flyq.model.errors import (
 from flyq.records.header import BatchHeader
 from flyq.replica.core.duplicates import repeated
 from flyq.replica.core.messages import NONE
-from flyq.replica.core.outputs import Answer, BeginEpoch, Now, Prepare
+from flyq.replica.core.outputs import BeginEpoch, Now, Prepare, WriteOutcome
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import Store
 
@@ -61,8 +61,8 @@ class Produce:
         self._queue: deque[_Queued] = deque()
         self._queued_bytes = 0
         self._number = 0
-        self._local: list[tuple[int, int, Answer]] = []
-        self._all: list[tuple[int, int, Answer]] = []
+        self._local: list[tuple[int, int, WriteOutcome]] = []
+        self._all: list[tuple[int, int, WriteOutcome]] = []
         self.full_since: float | None = None
         """When an append last found the disk full (L2)."""
 
@@ -122,7 +122,9 @@ class Produce:
         except DuplicateSequence as error:
             # it is in the log, who knows where: told as late as an acknowledgement would be (L6)
             self._number += 1
-            heapq.heappush(self._all, (int(error.details["below"]), self._number, Answer(queued.request, error=error)))
+            heapq.heappush(
+                self._all, (int(error.details["below"]), self._number, WriteOutcome(queued.request, error=error))
+            )
             return False
         except StorageFull as error:
             self.full_since = now.seconds
@@ -144,11 +146,11 @@ class Produce:
         return True
 
     def _refuse(self, queued: _Queued, error: FlyqError) -> None:
-        self._store.out.answers.append(Answer(queued.request, error=error))
+        self._store.out.answers.append(WriteOutcome(queued.request, error=error))
 
     def _wait(self, queued: _Queued, end: int, base: int, following: int, offsets: tuple[int, ...] = ()) -> None:
         """Answer once everything below `end` is acknowledged."""
-        answer = Answer(queued.request, base, following, offsets=offsets)
+        answer = WriteOutcome(queued.request, base, following, offsets=offsets)
         if queued.acks == ACKS_NONE:
             self._store.out.answers.append(answer)
             return
@@ -169,7 +171,7 @@ class Produce:
             self._refuse(queued, NotLeader(told))
         unknown = NotLeader(f"{told}; the outcome of the write is unknown", {"outcome": "unknown"})
         for _, _, answer in (*self._local, *self._all):
-            self._store.out.answers.append(Answer(answer.request, error=unknown))
+            self._store.out.answers.append(WriteOutcome(answer.request, error=unknown))
         self._queue.clear()
         self._local.clear()
         self._all.clear()

@@ -9,7 +9,7 @@ from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
 from flyq.replica.core.progress import NOT_READY_SECONDS, RESEND_SECONDS, WATERMARK_SECONDS, Progress
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
-from flyq.replica.core.tail import Piece
+from flyq.replica.core.tail import BatchRange
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows, encode_snapshot
 
@@ -95,7 +95,7 @@ class Pusher:
             return False
         log, size = self._store.log, self._shared.limits.push_bytes
         offset = max(progress.next, log.log_start_offset)
-        found: ReadResult | Piece | None = None
+        found: ReadResult | BatchRange | None = None
         if not self._must_be_read(offset):
             found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if found is None or self._must_be_read(found.start_offset):
@@ -141,7 +141,7 @@ class Pusher:
             self._push_found(step.peer, progress, found, rows or (), now)
         self.pump_one(step.peer, progress, now)
 
-    def _push_found(self, peer: int, progress: Progress, found: ReadResult | Piece, rows: Rows, now: Now) -> None:
+    def _push_found(self, peer: int, progress: Progress, found: ReadResult | BatchRange, rows: Rows, now: Now) -> None:
         offsets = found.next_offset - found.start_offset
         self._push(peer, progress, found.start_offset, found.data, offsets, now, rows)
 

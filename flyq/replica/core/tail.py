@@ -16,7 +16,7 @@ MAX_BYTES = 16 * 1024 * 1024
 MAX_APPENDS = 4096
 
 
-class Piece(NamedTuple):
+class BatchRange(NamedTuple):
     """Whole batches of the offsets [start_offset, next_offset)."""
 
     data: Buffer
@@ -57,15 +57,15 @@ class Tail:
     def __init__(self, tails: Tails, number: int) -> None:
         self.number = number
         self._tails = tails
-        self._pieces: deque[Piece] = deque()
-        self._last: Piece | None = None
+        self._pieces: deque[BatchRange] = deque()
+        self._last: BatchRange | None = None
 
     def __len__(self) -> int:
         return len(self._pieces)
 
     def add(self, data: memoryview, start: int, following: int) -> None:
         """Appended at `start`."""
-        self._pieces.append(Piece(to_keep(data), start, following))
+        self._pieces.append(BatchRange(to_keep(data), start, following))
         self._tails.added(self, start, len(data))
 
     def drop_first(self) -> None:
@@ -83,7 +83,7 @@ class Tail:
         while self._pieces:
             self.drop_first()
 
-    def read(self, offset: int, max_bytes: int) -> Piece | None:
+    def read(self, offset: int, max_bytes: int) -> BatchRange | None:
         """From the batch that begins at `offset` on, about `max_bytes` (at least one append); None when it is not kept.
         Followers that are equally far get the same buffer."""
         last = self._last
@@ -106,5 +106,5 @@ class Tail:
             following = after
         if not found:
             return None
-        piece = self._last = Piece(found[0] if len(found) == 1 else b"".join(found), offset, following)
+        piece = self._last = BatchRange(found[0] if len(found) == 1 else b"".join(found), offset, following)
         return piece

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from flyq.metadata.commands.commands import Command, FenceBroker, UnfenceBroker
 from flyq.metadata.image.image import BrokerState, MetadataImage
-from flyq.replica.core.lease import Beat
+from flyq.replica.core.lease import BrokerHeartbeat
 
 SESSION_SECONDS = 1.5
 REFUSED_SECONDS = 0.3
@@ -44,7 +44,7 @@ class Sessions:
         self._sessions: dict[int, _Session] = {}
         self._fenced_at: dict[int, int] = {}
 
-    def heard(self, broker: int, beat: Beat, now: float) -> None:
+    def heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> None:
         """A heartbeat has come. It may belong to a life that metadata does not show yet, or no longer."""
         session = self._session(broker)
         if beat.incarnation < session.incarnation:
@@ -78,13 +78,15 @@ class Sessions:
                 # a new life has just registered, through Raft: it is there, and its first heartbeat is on its way
                 session.until, session.refused_at = max(session.until, now + SESSION_SECONDS), None
             session.registered = broker.incarnation
-            command = self._judge(image, broker, session, now)
+            command = self._check_session(image, broker, session, now)
             if command is not None and now - session.proposed_at >= AGAIN_SECONDS:
                 session.proposed_at = now
                 commands.append(command)
         return commands
 
-    def _judge(self, image: MetadataImage, broker: BrokerState, session: _Session, now: float) -> Command | None:
+    def _check_session(
+        self, image: MetadataImage, broker: BrokerState, session: _Session, now: float
+    ) -> Command | None:
         gone = session.refused_at is not None and now - session.refused_at >= REFUSED_SECONDS
         silent = now > session.until or gone
         if not broker.fenced:

@@ -56,7 +56,7 @@ class CompactionSettings(NamedTuple):
 DEFAULTS = CompactionSettings()
 
 
-class _Wanted(NamedTuple):
+class _Candidate(NamedTuple):
     ratio: float
     partition: Partition
     segments: int
@@ -164,12 +164,12 @@ class Compactor:
 
     async def _round(self, partitions: Iterable[Partition]) -> None:
         await self._do_asked()
-        wanted: list[_Wanted] = []
+        wanted: list[_Candidate] = []
         for partition in partitions:
             ended = self.history.of(partition.id).ended
             ratio, segments = await self._guarded(partition, self._look(partition)) or (0.0, 0)
             if segments:
-                wanted.append(_Wanted(ratio, partition, segments, ended))
+                wanted.append(_Candidate(ratio, partition, segments, ended))
         self._planned = {one.partition.id for one in wanted}
         try:
             for _, partition, segments, ended in sorted(wanted, key=lambda w: -w.ratio):

@@ -24,8 +24,8 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, a_round: Cal
     while True:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await context.upkeep_wanted.wait()
-        context.upkeep_wanted.clear()
+                await context.maintenance_requested.wait()
+        context.maintenance_requested.clear()
         await a_round()
         if loop.time() >= checkpoint_due:
             checkpoint_due = loop.time() + CHECKPOINT_SECONDS
@@ -33,7 +33,7 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, a_round: Cal
 
 
 async def maintain_logs(partitions: Iterable[Partition], context: ReplicaContext) -> None:
-    """One round of upkeep; what goes wrong with one partition concerns no other."""
+    """Run one maintenance pass. A failure in one partition does not affect the others."""
     for partition in list(partitions):
         try:
             while await partition.housekeeping():

@@ -20,7 +20,7 @@ from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
-from flyq.replica.maintenance.lookups import Lookups, Pace, Stopped
+from flyq.replica.maintenance.lookups import IoThrottle, Lookups, Stopped
 from flyq.replica.partition import Partition
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.storage.log.log import Log
@@ -147,7 +147,10 @@ class Indexer:
 
     def _work(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
         """In the thread: (is there more to do, the state that was looked at)."""
-        clock, pace = self._context.clock, Pace(self._context.clock, log, self.lookups.stopping, self._throttle, REST)
+        clock, pace = (
+            self._context.clock,
+            IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, REST),
+        )
         for problem in index.configure(index_fields(log.config.index_secondary)):
             _log.warning("discarding an index file, which will be rebuilt: %s", problem)
         end, more = clock.monotonic() + TURN_SECONDS, True
@@ -158,7 +161,7 @@ class Indexer:
         index.merge(pace)
         return more, state
 
-    def _bound_memory(self, pace: Pace) -> None:
+    def _bound_memory(self, pace: IoThrottle) -> None:
         """Write down the largest parts, whosever they are, until the rest fits."""
         while self.lookups.memory > self._settings.memory:
             max(list(self.lookups.indexes.values()), key=lambda index: index.memory).spill(pace)

@@ -42,7 +42,7 @@ class Stopped(Exception):
     """The broker stops, or the log is closed: leave the work where it is."""
 
 
-class Pace:
+class IoThrottle:
     """Called in a worker thread with the bytes that it has read or written: lets it rest `rest` times as long as it has
     worked, and waits for the `throttle` if there is one. Raises `Stopped`."""
 
@@ -83,7 +83,7 @@ class Lookups:
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=AT_ONCE, thread_name_prefix="flyq-lookup")
         self._checker = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index-check")
-        self._under_way = 0
+        self._in_flight = 0
 
     def index_of(self, log: Log) -> PartitionIndex:
         """The index of a log; of another log than before, a new one."""
@@ -105,14 +105,14 @@ class Lookups:
 
     async def look_up(self, log: Log, query: Query) -> Found:
         """See `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
-        if self._under_way >= MOST_WAITING + AT_ONCE:
-            raise BrokerBusy(f"too many lookups are in flight ({self._under_way}); retry with backoff")
+        if self._in_flight >= MOST_WAITING + AT_ONCE:
+            raise BrokerBusy(f"too many lookups are in flight ({self._in_flight}); retry with backoff")
         index = self.index_of(log)
-        self._under_way += 1
+        self._in_flight += 1
         try:
             return await self._run(self._pool, LOOKUP_SECONDS, log, lambda *pace: search(index, query, *pace))
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
     async def verify(self, log: Log, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
         """See `check_field`. Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
@@ -121,13 +121,15 @@ class Lookups:
             self._checker, CHECK_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
         )
 
-    async def _run(self, pool: Executor, seconds: float, log: Log, work: Callable[[Pace, Callable[[], bool]], T]) -> T:
+    async def _run(
+        self, pool: Executor, seconds: float, log: Log, work: Callable[[IoThrottle, Callable[[], bool]], T]
+    ) -> T:
         """In a thread, with rests, for so many seconds at most."""
         clock = self._clock
 
         def paced() -> T:
             deadline = clock.monotonic() + seconds
-            return work(Pace(clock, log, self.stopping), lambda: clock.monotonic() >= deadline)
+            return work(IoThrottle(clock, log, self.stopping), lambda: clock.monotonic() >= deadline)
 
         if self.stopping.is_set():
             raise BrokerShuttingDown

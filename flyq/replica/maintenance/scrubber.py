@@ -18,7 +18,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.context import ReplicaContext
-from flyq.replica.maintenance.lookups import Pace, Stopped
+from flyq.replica.maintenance.lookups import IoThrottle, Stopped
 from flyq.replica.partition import Partition
 from flyq.storage.datadir.scrub_times import ScrubTimes, SealedSegment, due, read_scrub_times, write_scrub_times
 from flyq.storage.log.log import Log
@@ -106,7 +106,7 @@ class Scrubber:
     async def _verify(self, partition: Partition, segment: SealedSegment) -> bool:
         """True = it is whole. What goes wrong with one concerns no other."""
         log = partition.log
-        pace = Pace(self._context.clock, log, self._stopping, self._throttle, REST)
+        pace = IoThrottle(self._context.clock, log, self._stopping, self._throttle, REST)
 
         def read(size: int) -> None:
             self.read_bytes += size

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeAlias
 from flyq.model.errors import BrokerBusy, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PEER_CALL_BYTES, MAX_PEER_CALLS
 
-Answer: TypeAlias = tuple[bytes, memoryview]
+Response: TypeAlias = tuple[bytes, memoryview]
 """Body and payload."""
 
 
@@ -57,13 +57,13 @@ class Quota:
 class _Call(NamedTuple):
     peer: int
     size: int
-    answer: asyncio.Future[Answer]
+    answer: asyncio.Future[Response]
 
 
 class InFlightCalls:
     """Calls that this broker has made. Correlations are never given twice in one life, as far as 32 bits reach."""
 
-    def __init__(self, make_future: Callable[[], asyncio.Future[Answer]]) -> None:
+    def __init__(self, make_future: Callable[[], asyncio.Future[Response]]) -> None:
         self._make_future = make_future
         self._calls: dict[int, _Call] = {}
         self._quotas: dict[int, Quota] = {}
@@ -72,7 +72,7 @@ class InFlightCalls:
     def __len__(self) -> int:
         return len(self._calls)
 
-    def begin(self, peer: int, size: int) -> tuple[int, asyncio.Future[Answer]]:
+    def begin(self, peer: int, size: int) -> tuple[int, asyncio.Future[Response]]:
         """A call of `size` bytes is about to be sent. Raises `BrokerBusy`. `end` must follow."""
         if not self._quotas.setdefault(peer, Quota()).take(size):
             raise BrokerBusy(f"too many requests to broker {peer} are in flight; retry with backoff")
@@ -91,7 +91,7 @@ class InFlightCalls:
             call.answer.exception()  # seen, though its caller was gone
         call.answer.cancel()
 
-    def answered(self, peer: int, correlation: int, outcome: Answer | FlyqError) -> None:
+    def answered(self, peer: int, correlation: int, outcome: Response | FlyqError) -> None:
         """The peer has answered. An answer to nothing that is under way with it changes nothing."""
         call = self._calls.get(correlation)
         if call is None or call.peer != peer or call.answer.done():

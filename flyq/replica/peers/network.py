@@ -31,7 +31,7 @@ from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import LIFE_SIZE, Hello, LinkSettings, Receiver, Refusal
 from flyq.protocol.codec import decode_error, encode_error
 from flyq.replica.core.messages import PeerFrame, decode_frame, encode_frame
-from flyq.replica.peers.calls import Answer, InFlightCalls, Quota
+from flyq.replica.peers.calls import InFlightCalls, Quota, Response
 from flyq.replica.peers.wire import MAX_PEER_MESSAGE, PeerKind, PeerMessage, decode_message, encode_message
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls
@@ -151,7 +151,7 @@ class PeerNetwork:
         return self._tls_transport.refused if self._tls_transport is not None else Counter()
 
     @property
-    def calls_under_way(self) -> int:
+    def calls_in_flight(self) -> int:
         """Calls of this broker that wait for their answers."""
         return len(self._calls)
 
@@ -194,7 +194,7 @@ class PeerNetwork:
 
     async def call(
         self, peer: int, method: int, body: bytes, payload: Sequence[Buffer] = (), *, timeout: float
-    ) -> Answer:
+    ) -> Response:
         """Ask `peer`; the answer's body and payload. `timeout` is in seconds.
 
         Raises the peer's own `FlyqError`; `BrokerUnreachable`, `BrokerBusy` or `FrameTooLarge` when nothing was sent;

@@ -67,7 +67,7 @@ class Logins:
         self._private = private
         self._attempts = LoginBackoff()
         self._asks = False
-        self._judged: SecurityView | None = None
+        self._checked_view: SecurityView | None = None
         self.session_ms = session_ms
 
     # -- who may be a stranger ----------------------------------------------------------------------------
@@ -75,9 +75,9 @@ class Logins:
     def asks(self) -> bool:
         """Does the cluster want to know who everybody is? Not where strangers have rules of their own."""
         view = self._view()
-        if view is not self._judged:
+        if view is not self._checked_view:
             known = any(rule.allow for kind in ResourceKind for rule in view.rules(ANONYMOUS, kind))
-            self._asks, self._judged = view.enabled and not known, view
+            self._asks, self._checked_view = view.enabled and not known, view
         return self._asks
 
     def sees_cluster(self, session: Session | None) -> bool:

@@ -20,7 +20,7 @@ Needs: TypeAlias = Callable[[Any], Iterable[Need]]
 """Of a request, or of an item of one."""
 
 
-class Each(NamedTuple):
+class PerItem(NamedTuple):
     """The answer has in `answers` one result for each item of `items`, in order. `refused` makes one of an item and the
     fields of an error. `by_topic`: an item needs the same as every other of its `topic_id`."""
 
@@ -45,7 +45,7 @@ class Permission(NamedTuple):
     or an ACL for `anonymous`. `operators`: a field of the answer for those alone who may describe the cluster."""
 
     whole: Needs | None = None
-    each: Each | None = None
+    each: PerItem | None = None
     listing: Listing | None = None
     somewhere: tuple[Operation, ResourceKind] | None = None
     operators: str = ""
@@ -66,7 +66,7 @@ def per_partition(operation: Operation, result: type[m.PartitionResult]) -> Perm
     def refused(item: m.PartitionRef, fields: dict[str, Any]) -> m.Result:
         return result(topic_id=item.topic_id, partition=item.partition, **fields)
 
-    return Permission(each=Each("partitions", "partitions", _by_id(operation), refused, by_topic=True))
+    return Permission(each=PerItem("partitions", "partitions", _by_id(operation), refused, by_topic=True))
 
 
 def _by_id(operation: Operation) -> Needs:
@@ -82,14 +82,14 @@ def per_topic(needs: Needs, name_of: Callable[[Any], str]) -> Permission:
     def refused(item: Any, fields: dict[str, Any]) -> m.Result:
         return m.TopicResult(name=name_of(item), **fields)
 
-    return Permission(each=Each("topics", "topics", needs, refused))
+    return Permission(each=PerItem("topics", "topics", needs, refused))
 
 
 def per_group(operation: Operation, result: type[o.GroupResult] | type[o.GroupInfo]) -> Permission:
     def needs(group: bytes) -> Iterable[Need]:
         return ((operation, ResourceKind.GROUP, resource_name(group)),)
 
-    return Permission(each=Each("groups", "groups", needs, lambda group, fields: result(group=group, **fields)))
+    return Permission(each=PerItem("groups", "groups", needs, lambda group, fields: result(group=group, **fields)))
 
 
 def topic_listing(result: type[m.TopicInfo] | type[m.TopicDescription]) -> Permission:
@@ -144,10 +144,12 @@ GROUP_MEMBER = Permission(_member)
 COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
 RESET_OFFSETS = Permission(_resetting)
 ALTER_USERS = Permission(
-    each=Each("users", "users", _changed_user, lambda item, fields: s.UserResult(name=item.name, **fields))
+    each=PerItem("users", "users", _changed_user, lambda item, fields: s.UserResult(name=item.name, **fields))
 )
 ALTER_TOKENS = Permission(
-    each=Each("tokens", "tokens", _changed_token, lambda item, fields: s.TokenResult(token_id=item.token_id, **fields))
+    each=PerItem(
+        "tokens", "tokens", _changed_token, lambda item, fields: s.TokenResult(token_id=item.token_id, **fields)
+    )
 )
 
 ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {

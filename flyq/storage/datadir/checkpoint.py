@@ -93,7 +93,7 @@ class RecoveryPoints:
         write_checkpoint(self._fs, self._data_dir, points)
         self._written = frozenset(points)
 
-    def begin_anew(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
+    def start_fresh(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
         """Before logs are created: what the file says of an earlier copy must never be asked of a new one."""
         if not self._written.isdisjoint(partitions):
             self.write(logs)

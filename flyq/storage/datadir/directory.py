@@ -20,7 +20,7 @@ from flyq.storage.files.failures import DISK_FULL_ADVICE, is_full
 from flyq.storage.files.identity import META_FILE as PARTITION_META
 from flyq.storage.segment.torn_tail import CUT_SUFFIX
 
-FOLDER_META = "flyq.meta"
+DIRECTORY_META = "flyq.meta"
 SET_ASIDE = "set-aside"
 FORMAT_VERSION = 1
 """Of everything under the data folder. A newer one is refused before anything is touched."""
@@ -37,10 +37,10 @@ class DirectoryMeta(msgspec.Struct, frozen=True):
     broker_id: int
 
 
-def read_folder_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
+def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
     """`flyq.meta`; None for a folder that FlyQ has not used. Raises `CorruptState` when it is damaged or of a newer
     FlyQ, `StorageFailed` when the disk fails."""
-    path = f"{data_dir}/{FOLDER_META}"
+    path = f"{data_dir}/{DIRECTORY_META}"
     try:
         content = read_checked(fs, path, _KIND)
     except FileNotFoundError:
@@ -61,16 +61,16 @@ def read_folder_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
         raise CorruptState(f"{path} is invalid: {error}; restore it from a backup of this directory") from None
 
 
-def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> bool:
+def check_directory_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> bool:
     """Is the folder in use already (True) or new (False)? Raises `ForeignFolder` when it belongs to another cluster
     or broker, `CorruptState` when partitions lie in it without a `flyq.meta`."""
-    meta = read_folder_meta(fs, data_dir)
+    meta = read_directory_meta(fs, data_dir)
     if meta is None:
-        for name in partition_folders(fs, data_dir):
+        for name in partition_directories(fs, data_dir):
             if fs.exists(f"{data_dir}/{name}/{PARTITION_META}"):
                 raise CorruptState(
-                    f"{data_dir} contains partitions ({name}) but no {FOLDER_META}: restore that file from a backup, "
-                    "or keep this directory and start with another one"
+                    f"{data_dir} contains partitions ({name}) but no {DIRECTORY_META}: restore that file from a "
+                    "backup, or keep this directory and start with another one"
                 )
         return False
     if meta.cluster_id != cluster_id or meta.broker_id != broker_id:
@@ -81,18 +81,18 @@ def check_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id:
     return True
 
 
-def write_folder_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
+def write_directory_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
     """Durably; the last step of setting up a new folder."""
     meta = DirectoryMeta(FORMAT_VERSION, cluster_id, broker_id)
-    write_checked(fs, f"{data_dir}/{FOLDER_META}", _KIND, msgspec.to_builtins(meta))
+    write_checked(fs, f"{data_dir}/{DIRECTORY_META}", _KIND, msgspec.to_builtins(meta))
 
 
-def lock_data_folder(fs: FileSystem, data_dir: str) -> DirectoryLock:
+def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:
     """Create it if need be and lock it. Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`,
     `StorageFailed`."""
     with translated(f"opening data directory {data_dir}", data_dir):
         fs.make_dirs(data_dir)
-        return fs.lock_folder(data_dir)
+        return fs.lock_directory(data_dir)
 
 
 @contextmanager
@@ -111,13 +111,13 @@ def translated(what: str, data_dir: str) -> Iterator[None]:
         raise StorageFailed(f"{what} failed: {error}; check the disk") from error
 
 
-def partition_folders(fs: FileSystem, data_dir: str) -> list[str]:
+def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:
     """Names of folders that look like partitions."""
     names = [name for name in fs.list_dir(data_dir) if PARTITION_NAME.match(name)]
     return [name for name in names if fs.is_dir(f"{data_dir}/{name}")]
 
 
-def discard_folders(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, int]]) -> None:
+def discard_directories(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, int]]) -> None:
     """Delete partition folders, named with their topic's id. Once the renames that come first are durable, nobody finds
     them again; `purge_removed` finishes what a crash leaves. One that is not there is fine. Raises `OSError`."""
     doomed = []
@@ -160,7 +160,7 @@ def holds_records(fs: FileSystem, folder: str) -> bool:
     return any(fs.file_size(f"{folder}/{name}") for name in names)
 
 
-def set_folder_aside(fs: FileSystem, data_dir: str, name: str) -> str:
+def set_directory_aside(fs: FileSystem, data_dir: str, name: str) -> str:
     """Move a folder to `set-aside/` under a free name, durably; returns the new path. Its bytes are kept for an
     operator; nothing there is ever opened. Raises `OSError`."""
     shelf = f"{data_dir}/{SET_ASIDE}"

@@ -8,7 +8,12 @@ from typing import NamedTuple
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, ForeignFolder
 from flyq.model.ids import PartitionId
-from flyq.storage.datadir.directory import check_folder_meta, partition_folders, set_folder_aside, write_folder_meta
+from flyq.storage.datadir.directory import (
+    check_directory_meta,
+    partition_directories,
+    set_directory_aside,
+    write_directory_meta,
+)
 from flyq.storage.datadir.manifest import REBUILD_FILE, Manifest
 from flyq.storage.files.directory_names import qualified_name
 from flyq.storage.files.identity import PartitionIdentity, read_identity
@@ -34,12 +39,12 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     """Look at every partition folder. One of another cluster, with a copied or without a readable identity is moved
     to `set-aside/`, never adopted (B1). Raises `OSError`, and `CorruptState` if two have the same id."""
     found = Inventory({}, [], [])
-    for name in partition_folders(fs, data_dir):
+    for name in partition_directories(fs, data_dir):
         folder = f"{data_dir}/{name}"
         try:
             identity = _checked(read_identity(fs, folder), name, cluster_id)
         except ForeignFolder as error:
-            moved_to = set_folder_aside(fs, data_dir, name)
+            moved_to = set_directory_aside(fs, data_dir, name)
             found.foreign.append(ForeignReport(folder, error.message, moved_to))
             continue
         if other := found.folders.get(identity.partition_id):
@@ -55,7 +60,7 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
 def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[PartitionIdentity]:
     """Identities of this cluster's partition folders; changes nothing. Raises `OSError`."""
     found = []
-    for name in partition_folders(fs, data_dir):
+    for name in partition_directories(fs, data_dir):
         try:
             found.append(_checked(read_identity(fs, f"{data_dir}/{name}"), name, cluster_id))
         except ForeignFolder:
@@ -66,9 +71,9 @@ def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[Parti
 def _checked(identity: PartitionIdentity, name: str, cluster_id: str) -> PartitionIdentity:
     if identity.cluster_id != cluster_id:
         raise ForeignFolder(f"{name} belongs to cluster {identity.cluster_id}, not to {cluster_id}")
-    if name not in (identity.folder_name, qualified_name(identity)):
+    if name not in (identity.directory_name, qualified_name(identity)):
         raise ForeignFolder(
-            f"{name} contains the partition.meta of {identity.folder_name}: the directory was copied or renamed"
+            f"{name} contains the partition.meta of {identity.directory_name}: the directory was copied or renamed"
         )
     return identity
 
@@ -78,9 +83,9 @@ def open_manifest(
 ) -> Manifest:
     """What the folder owns: empty in a new one, made from the folders where an operator has asked for that. Raises
     `ForeignFolder`, `CorruptState`, `OSError`."""
-    if not check_folder_meta(fs, data_dir, cluster_id, broker_id):
+    if not check_directory_meta(fs, data_dir, cluster_id, broker_id):
         manifest = Manifest.create(fs, data_dir, {})
-        write_folder_meta(fs, data_dir, cluster_id, broker_id)
+        write_directory_meta(fs, data_dir, cluster_id, broker_id)
         return manifest
     request = f"{data_dir}/{REBUILD_FILE}"
     if not fs.exists(request):

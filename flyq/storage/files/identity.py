@@ -24,7 +24,7 @@ class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     """The topic's creation time, or 0 if unknown. Distinguishes topics whose id was reused after a metadata loss."""
 
     @property
-    def folder_name(self) -> str:
+    def directory_name(self) -> str:
         """The default directory name; see `directory_names`."""
         return f"{self.topic}-{self.partition}"
 

@@ -140,7 +140,7 @@ class IndexState(msgspec.Struct, frozen=True):
         return max(0, now_ms - self.since_ms) if self.gaps else 0
 
 
-class LogNumbers(NamedTuple):
+class LogTotals(NamedTuple):
     """A log in a few sums, cheap however many segments it has. Sizes are bytes, `records` the offsets that they
     cover."""
 

@@ -49,7 +49,7 @@ from flyq.storage.files.log_types import (
     IndexGap,
     IndexState,
     LogDescription,
-    LogNumbers,
+    LogTotals,
     ReadResult,
     RecoveryPoint,
     SegmentDescription,
@@ -1208,11 +1208,11 @@ class Log:
             segments,
         )
 
-    def numbers(self) -> LogNumbers:
+    def numbers(self) -> LogTotals:
         """The log in a few sums; no I/O."""
         segments = self._segments.all
         indexes = [segment.index for segment in segments]
-        return LogNumbers(
+        return LogTotals(
             self.size_bytes,
             segments[-1].next_offset - segments[0].base_offset,
             len(indexes),

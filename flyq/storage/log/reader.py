@@ -16,7 +16,7 @@ from flyq.storage.files.log_types import (
 )
 from flyq.storage.log.segments import LogSegments, OffsetRange
 from flyq.storage.log.status import LogStatus
-from flyq.storage.segment.active_index import Place
+from flyq.storage.segment.active_index import ScanStart
 from flyq.storage.segment.backwards import backwards
 from flyq.storage.segment.batch_select import select
 from flyq.storage.segment.epochs import LeaderEpochCache
@@ -84,7 +84,7 @@ class LogReader:
             raise error from None
 
     @staticmethod
-    def _located(segment: Segment, offset: int) -> Place:
+    def _located(segment: Segment, offset: int) -> ScanStart:
         """Its index may have gone with it (S8)."""
         try:
             return segment.locate(offset)

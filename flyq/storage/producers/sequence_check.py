@@ -49,7 +49,7 @@ def check_sequences(
             and (state.last_sequence + 1) & SEQUENCE_MASK == header.base_sequence
         ):
             return None
-        found = _judge_one(table, header, state, None, 0, now_ms, may_evict)
+        found = _check_batch(table, header, state, None, 0, now_ms, may_evict)
         return None if found == NEW else [found]
     ahead: dict[int, tuple[int, int]] = {}  # epoch and last sequence once the batches before are appended
     newcomers = 0
@@ -60,7 +60,7 @@ def check_sequences(
             verdicts.append(NEW)
             continue
         state, before = table.live(producer_id, now_ms), ahead.get(producer_id)
-        found = _judge_one(table, header, state, before, newcomers, now_ms, may_evict)
+        found = _check_batch(table, header, state, before, newcomers, now_ms, may_evict)
         verdicts.append(found)
         if found == NEW:
             newcomers += state is None and before is None
@@ -68,7 +68,7 @@ def check_sequences(
     return None if verdicts.count(NEW) == len(verdicts) else verdicts
 
 
-def _judge_one(
+def _check_batch(
     table: ProducerTable,
     header: BatchHeader,
     state: ProducerState | None,

@@ -32,7 +32,7 @@ from flyq.storage.segment.index_strategy import Candidate, Wants
 _JOURNAL_LIMIT = 512 * 1024 * 1024
 
 
-class Place(NamedTuple):
+class ScanStart(NamedTuple):
     """Start of a forward scan: the batch at `position` begins at relative offset `relative`; `next_position` is
     where the next indexed batch starts (None: not known, the segment's end)."""
 
@@ -41,7 +41,7 @@ class Place(NamedTuple):
     next_position: int | None
 
 
-START = Place(0, 0, None)
+START = ScanStart(0, 0, None)
 
 
 class ActiveIndex:
@@ -71,19 +71,19 @@ class ActiveIndex:
             self._timed.append(relative)
             self._times.append(max_before)
 
-    def locate(self, relative: int) -> Place:
+    def locate(self, relative: int) -> ScanStart:
         """The last entry at or below `relative`."""
         relatives = self._relatives
         i = bisect_right(relatives, min(relative, MAX_RELATIVE))
         following = self._positions[i] if i < len(relatives) else None
         if not i:
-            return Place(0, 0, following)
-        return Place(relatives[i - 1], self._positions[i - 1], following)
+            return ScanStart(0, 0, following)
+        return ScanStart(relatives[i - 1], self._positions[i - 1], following)
 
-    def locate_position(self, position: int) -> Place:
+    def locate_position(self, position: int) -> ScanStart:
         """The last entry at or below a position of the file."""
         i = bisect_right(self._positions, position, 0, len(self._relatives))
-        return Place(self._relatives[i - 1], self._positions[i - 1], None) if i else START
+        return ScanStart(self._relatives[i - 1], self._positions[i - 1], None) if i else START
 
     def locate_time(self, timestamp: int) -> int:
         """A relative offset before which every record is older than `timestamp`."""

@@ -99,7 +99,7 @@ class RetainedLog(Protocol):
     def high_watermark(self) -> int: ...
 
 
-class Chosen(NamedTuple):
+class ExpiredSegments(NamedTuple):
     """The oldest `segments` go: the log shall start at `next_offset`. `more`: there are further ones."""
 
     segments: int
@@ -107,14 +107,14 @@ class Chosen(NamedTuple):
     more: bool
 
 
-def segments_to_delete(log: RetainedLog, now_ms: int) -> Chosen:
+def segments_to_delete(log: RetainedLog, now_ms: int) -> ExpiredSegments:
     """What one step of retention is to do, no I/O. A strategy that asks for too much gets what may go, no more. Raises
     `InvalidConfig` (no such strategy)."""
     if not log.config.deletes:
-        return Chosen(0, 0, False)
+        return ExpiredSegments(0, 0, False)
     segments = tuple(log.segments)
     strategy = RETENTION_STRATEGIES.get(log.config.retention_strategy)
     asked = strategy.choose(segments, log.config, now_ms, log.high_watermark)
     allowed = min(asked, len(deletable(segments, log.high_watermark)))
     count = min(allowed, MAX_SEGMENTS_PER_STEP)
-    return Chosen(count, segments[count - 1].next_offset if count > 0 else 0, allowed > count)
+    return ExpiredSegments(count, segments[count - 1].next_offset if count > 0 else 0, allowed > count)

@@ -8,7 +8,7 @@ from bisect import bisect_left, bisect_right
 
 from flyq.host.filesystem import Buffer, FileSystem, MappedFile, write_new
 from flyq.storage.files.file_cache import FileCache, Token
-from flyq.storage.segment.active_index import START, Place
+from flyq.storage.segment.active_index import START, ScanStart
 from flyq.storage.segment.index_format import (
     FOOTER_SIZE,
     MAX_RELATIVE,
@@ -77,7 +77,7 @@ class SealedIndex:
         """The files are replaced or gone."""
         self._cache.forget(self._offset_token, self._time_token)
 
-    def locate(self, relative: int) -> Place:
+    def locate(self, relative: int) -> ScanStart:
         """The last entry at or below `relative`. Raises `IndexDamaged`."""
         view = self._entries(OFFSETS, self._offset_token)
         count = len(view) // OFFSET_ENTRY.size
@@ -86,11 +86,11 @@ class SealedIndex:
         i = bisect_right(range(count), wanted, key=lambda n: unpack(view, n * width)[0])
         following = unpack(view, i * width)[1] if i < count else None
         if not i:
-            return Place(0, 0, following)
+            return ScanStart(0, 0, following)
         at, position = unpack(view, (i - 1) * width)
-        return Place(at, position, following)
+        return ScanStart(at, position, following)
 
-    def locate_position(self, position: int) -> Place:
+    def locate_position(self, position: int) -> ScanStart:
         """The last entry at or below a position of the file. Raises `IndexDamaged`."""
         view = self._entries(OFFSETS, self._offset_token)
         unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
@@ -98,7 +98,7 @@ class SealedIndex:
         if not i:
             return START
         relative, indexed = unpack(view, (i - 1) * width)
-        return Place(relative, indexed, None)
+        return ScanStart(relative, indexed, None)
 
     def locate_time(self, timestamp: int) -> int:
         """A relative offset before which every record is older than `timestamp`. Raises `IndexDamaged`."""

@@ -15,7 +15,7 @@ from flyq.model.errors import CorruptLog
 from flyq.storage.files.failures import cannot_write, storage_error
 from flyq.storage.files.file_cache import FileCache, Token
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
-from flyq.storage.segment.active_index import ActiveIndex, IndexJournal, Place
+from flyq.storage.segment.active_index import ActiveIndex, IndexJournal, ScanStart
 from flyq.storage.segment.index_format import OFFSETS, TIMES, Footer
 from flyq.storage.segment.index_strategy import Wants
 from flyq.storage.segment.scan import BASE, DELTA, MAX_TIMESTAMP, Damage, Fields, scan
@@ -311,11 +311,11 @@ class Segment:
 
     # -- searching ------------------------------------------------------------------------------------------
 
-    def locate(self, offset: int) -> Place:
+    def locate(self, offset: int) -> ScanStart:
         """Where to start a forward scan for `offset`. A bad index is rebuilt first. Raises `CorruptLog`."""
         return self._searched(lambda index: index.locate(offset - self.base_offset))
 
-    def locate_cached(self, offset: int) -> Place | None:
+    def locate_cached(self, offset: int) -> ScanStart | None:
         """The same, None unless the index is in memory."""
         index = self.index
         if isinstance(index, SealedIndex) and not index.is_mapped():
@@ -325,15 +325,15 @@ class Segment:
         except (IndexDamaged, OSError):
             return None
 
-    def locate_position(self, position: int) -> Place:
+    def locate_position(self, position: int) -> ScanStart:
         """The last indexed batch at or below a position. Raises `CorruptLog`."""
         return self._searched(lambda index: index.locate_position(position))
 
-    def locate_time(self, timestamp: int) -> Place:
+    def locate_time(self, timestamp: int) -> ScanStart:
         """An indexed batch before which every record is older than `timestamp`. Raises `CorruptLog`."""
         return self._searched(lambda index: index.locate(index.locate_time(timestamp)))
 
-    def _searched(self, search: Callable[[ActiveIndex | SealedIndex], Place]) -> Place:
+    def _searched(self, search: Callable[[ActiveIndex | SealedIndex], ScanStart]) -> ScanStart:
         index = self.index
         try:
             return search(index)
@@ -345,7 +345,7 @@ class Segment:
             self.index = self.built_index(self._choice)
             return search(self.index)
 
-    def scan(self, place: Place, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
+    def scan(self, place: ScanStart, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
         """Batches from an indexed place to the end. Raises `Damage`."""
         return scan(self.file(), place.position, self.size, self.base_offset + place.relative, verify=verify)
 

@@ -230,11 +230,11 @@ def reindex(fs: FileSystem, path: str, config: TopicConfig) -> Iterator[tuple[Se
 
 def _reindex(fs: FileSystem, folder: str, segment: SegmentFile, choice: tuple[str, Wants]) -> int:
     following = [other.base_offset for other in find_segments(fs, folder) if other.base_offset > segment.base_offset]
-    shell = Segment.new_active(fs, FileCache(), folder, segment.base_offset, choice)
-    shell.size, shell.next_offset = segment.size, following[0]
-    index = shell.built_index(choice)
-    footer = Footer(segment.base_offset, shell.next_offset, segment.size, shell.max_timestamp, 0, 0, choice[0])
-    write_sealed(fs, folder, shell.stem, index.sealed(footer))
+    scratch = Segment.new_active(fs, FileCache(), folder, segment.base_offset, choice)
+    scratch.size, scratch.next_offset = segment.size, following[0]
+    index = scratch.built_index(choice)
+    footer = Footer(segment.base_offset, scratch.next_offset, segment.size, scratch.max_timestamp, 0, 0, choice[0])
+    write_sealed(fs, folder, scratch.stem, index.sealed(footer))
     return index.entries
 
 

@@ -173,8 +173,8 @@ TARGETS = (
     ),
     _small(
         "folder-meta",
-        lambda fs: directory.read_folder_meta(fs, "d"),
-        lambda fs: directory.write_folder_meta(fs, "d", "c", 1),
+        lambda fs: directory.read_directory_meta(fs, "d"),
+        lambda fs: directory.write_directory_meta(fs, "d", "c", 1),
     ),
     _small(
         "scrub-times",

@@ -14,7 +14,7 @@ import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
 from flyq.broker.monitoring.health import not_healthy
-from flyq.cli.dev import empty_data_folder
+from flyq.cli.dev import empty_data_directory
 from flyq.client.api import Client
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import limits
@@ -229,5 +229,5 @@ async def test_quarantined_data_is_restored_as_the_runbook_says(data: Path, tmp_
         for topic in ("old", "new"):
             assert await first_value(client, topic) == topic.encode()
             assert await send(client, topic, b"more") == 1
-    empty_data_folder(OsFileSystem(), str(data))
+    empty_data_directory(OsFileSystem(), str(data))
     assert names(data) == [".lock"]

@@ -48,8 +48,8 @@ def flush_now(broker: Broker) -> None:
     """As if the time of flush.ms were over."""
     partition = only_partition(broker)
     partition.replica.store.flush.hurry()
-    partition.replica.store.flush_if_due(partition._shell.now())
-    partition._shell.act()
+    partition.replica.store.flush_if_due(partition._driver.now())
+    partition._driver.act()
 
 
 class Gate:
@@ -172,7 +172,7 @@ async def test_a_caller_who_gives_up_does_not_free_the_log_for_others() -> None:
                 await partition.delete_records(2)
         assert gate.reached.is_set()
         assert partition.replica.store.busy
-        waiting = asyncio.ensure_future(partition._shell.runner.idle(partition.id))
+        waiting = asyncio.ensure_future(partition._driver.runner.idle(partition.id))
         await asyncio.sleep(0)
         assert not waiting.done()
         gate.open()

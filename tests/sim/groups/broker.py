@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from flyq.groups.commits import Committing, Done
+from flyq.groups.commits import CommitQueue, Done
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
-from flyq.groups.members import Answer, Moment, Propose
+from flyq.groups.members import MemberResponse, Moment, Propose
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker
 from flyq.metadata.commands.group_commands import Commit
 from flyq.metadata.commands.reply import Reply
@@ -49,7 +49,7 @@ class Broker:
 
     def _pick_up(self) -> None:
         self.coordinator: GroupCoordinator | None = None
-        self.committing = Committing()
+        self.committing = CommitQueue()
         self.lease = Lease(self.incarnation)
         self.answers: dict[int, Callable[[Any], None]] = {}
         self.token = 0
@@ -240,7 +240,7 @@ class Broker:
         if self.coordinator is None:
             return
         for out in self.coordinator.take():
-            if isinstance(out, Answer):
+            if isinstance(out, MemberResponse):
                 self.answers.pop(out.token)(out.response)
             else:
                 self._propose(out)

@@ -21,7 +21,7 @@ from flyq.client.group.member import GroupMember
 from flyq.groups import coordinator as coordinator_module
 from flyq.groups.active import ActiveGroup
 from flyq.groups.coordinator import GroupCoordinator
-from flyq.groups.members import Live
+from flyq.groups.members import ActiveMember
 from flyq.groups.offsets_log import Step
 from flyq.metadata.commands.group_commands import ExpireOffsets, SetMember
 from flyq.metadata.controller import brokers as broker_commands
@@ -183,12 +183,12 @@ def o4_nobody_waits_for_the_release() -> Patches:
 @mutant
 def o4_owned_of_any_epoch_counts() -> Patches:
     """O4: what a member owned in an earlier epoch is taken for what it owns now."""
-    heard = Live.heard
+    heard = ActiveMember.heard
 
-    def any_epoch(self: Live, state: Any, request: Any) -> bool:
+    def any_epoch(self: ActiveMember, state: Any, request: Any) -> bool:
         return heard(self, msgspec.structs.replace(state, epoch=request.epoch), request)
 
-    yield Live, "heard", any_epoch
+    yield ActiveMember, "heard", any_epoch
 
 
 @mutant

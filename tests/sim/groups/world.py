@@ -11,7 +11,7 @@ from zlib import crc32
 
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.reply import Reply
-from flyq.replica.core.lease import Beat
+from flyq.replica.core.lease import BrokerHeartbeat
 from flyq.replica.liveness.sessions import TICK_SECONDS, Sessions
 from tests.sim.groups.broker import DOWN, Broker
 from tests.sim.groups.consensus import Consensus
@@ -30,12 +30,12 @@ class Judge:
         self.sessions = Sessions(0, world.now)
         world.after(TICK_SECONDS, self.tick)
 
-    def send_beat(self, broker: Broker, beat: Beat) -> None:
+    def send_beat(self, broker: Broker, beat: BrokerHeartbeat) -> None:
         life = broker.life
         for delay in self.world.delays():
             self.world.after(delay, self.heard, broker, life, beat)
 
-    def heard(self, broker: Broker, life: int, beat: Beat) -> None:
+    def heard(self, broker: Broker, life: int, beat: BrokerHeartbeat) -> None:
         if broker.cut():
             return
         self.sessions.heard(broker.id, beat, self.world.now)
@@ -54,7 +54,7 @@ class Judge:
             world.commit(command)
 
 
-def broker_answered(broker: Broker, life: int, beat: Beat) -> None:
+def broker_answered(broker: Broker, life: int, beat: BrokerHeartbeat) -> None:
     if broker.life == life and not broker.cut():
         broker.lease.answered(beat.number)
 

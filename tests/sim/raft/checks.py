@@ -14,8 +14,8 @@ from typing import Protocol
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
     InstallSnapshot,
+    LoadedState,
     Outcome,
     Result,
     SaveSnapshot,
@@ -55,7 +55,7 @@ class Disk:
     def covers(self, index: int, term: int) -> bool:
         return index <= self.snapshot or self.term_at(index) == term
 
-    def check_start(self, boot: Boot, writing: Sequence[Step]) -> None:
+    def check_start(self, boot: LoadedState, writing: Sequence[Step]) -> None:
         """What was durable is there after any crash; what was being written may be."""
         replaced = any(isinstance(step, Truncate | InstallSnapshot) for step in writing)
         there = Disk()
@@ -71,7 +71,7 @@ class Disk:
             f"RF3: index {end} was durable, a start finds up to {there.base + len(there.terms)}",
         )
 
-    def load(self, boot: Boot) -> None:
+    def load(self, boot: LoadedState) -> None:
         self.term, self.vote = boot.term, boot.vote
         self.base = self.snapshot = boot.snapshot.index if boot.snapshot else 0
         self.base_term = boot.snapshot.term if boot.snapshot else 0

@@ -24,7 +24,7 @@ from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.core.progress import Progress
 from flyq.raft.core.rejoin import Rejoin
 from flyq.raft.journal_format import Entry, scan
-from flyq.raft.machine_types import Boot, Step, StoreTerm, Truncate
+from flyq.raft.machine_types import LoadedState, Step, StoreTerm, Truncate
 from flyq.raft.store import store as store_module
 from flyq.raft.store.journal import HeaderCheck, Journal
 from flyq.raft.store.member_store import MemberStore
@@ -42,17 +42,17 @@ class VoteNotStored(MemberStore):
 class TermNotLoaded(MemberStore):
     """RF4: the term does not survive a restart."""
 
-    def load_member(self) -> Boot:
+    def load_member(self) -> LoadedState:
         boot = super().load_member()
-        return Boot(0, None, boot.snapshot, boot.entries, boot.commit, boot.full)
+        return LoadedState(0, None, boot.snapshot, boot.entries, boot.commit, boot.full)
 
 
 class RejoinSkipped(MemberStore):
     """RF18: a node with an empty disk takes part at once."""
 
-    def load_member(self) -> Boot:
+    def load_member(self) -> LoadedState:
         boot = super().load_member()
-        return Boot(boot.term, boot.vote, boot.snapshot, boot.entries, boot.commit, True)
+        return LoadedState(boot.term, boot.vote, boot.snapshot, boot.entries, boot.commit, True)
 
 
 class TruncationForgotten(MemberStore):
@@ -86,7 +86,7 @@ class _BelievingJournal(Journal):
 class NothingSyncedAtStart(MemberStore):
     """RF3a: see `_BelievingJournal`."""
 
-    def load_member(self) -> Boot:
+    def load_member(self) -> LoadedState:
         store_module.Journal = _BelievingJournal  # type: ignore[misc]
         try:
             return super().load_member()

@@ -1,4 +1,4 @@
-"""One simulated node: the shipped machine and the shipped store on a simulated disk, and a shell between them."""
+"""One simulated node: the shipped machine and the shipped store on a simulated disk, and a driver between them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections import deque
 from flyq.raft.core.machine import Machine
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
     Event,
+    LoadedState,
     NoteCommit,
     RaftConfig,
     Ready,
@@ -95,7 +95,7 @@ class Node:
         self.tick_at = None
 
     @staticmethod
-    def _chain_of(boot: Boot) -> Chain:
+    def _chain_of(boot: LoadedState) -> Chain:
         return Chain.restored(boot.snapshot.body, boot.snapshot.index) if boot.snapshot else Chain()
 
     def stop(self) -> None:

@@ -17,7 +17,7 @@ from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.leader import Leader
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from tests.sim.replication.producers import Producers, Request
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ class Clients:
         values = [request.value] * request.count
         return encode_batch([request.number] * request.count, None, values, producer=request.producer)
 
-    def answered(self, node: Node, answer: Answer) -> None:
+    def answered(self, node: Node, answer: WriteOutcome) -> None:
         request = answer.request
         if isinstance(request, StartRequest):
             if answer.error is None:

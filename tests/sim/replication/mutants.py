@@ -327,7 +327,7 @@ def l10_answered_before_it_is_everywhere() -> Patches:
         start = self._store.log.log_start_offset
         move(self, before, now, None)
         if request is not None:
-            self._store.out.answers.append(leader.Answer(request, start, start))
+            self._store.out.answers.append(leader.WriteOutcome(request, start, start))
 
     yield Leader, "move_start", at_once
 

@@ -1,6 +1,6 @@
-"""A simulated broker: the shipped machines and logs in a small deterministic shell, on its own simulated disk.
+"""A simulated broker: the shipped machines and logs in a small deterministic driver, on its own simulated disk.
 
-The shell does what the real one does with threads and sockets: starts in the order of B1, carries out steps, sends
+The driver does what the real one does with threads and sockets: starts in the order of B1, carries out steps, sends
 frames, proposes commands. It makes no protocol decisions.
 """
 
@@ -60,7 +60,7 @@ class NodeClock:
 class Node:
     """One broker. `life` numbers its processes; events of an earlier one are void."""
 
-    fleet_class: type[ReplicationEngine] = ReplicationEngine
+    engine_class: type[ReplicationEngine] = ReplicationEngine
     sessions_class: type[Sessions] = Sessions
 
     def __init__(self, world: World, node_id: int, seed: int) -> None:
@@ -156,7 +156,7 @@ class Node:
         shared = ReplicationState(self.id, manager.life.incarnation, image, limits=LIMITS)
         assert self.lease is not None
         shared.lease = self.lease
-        self.engine = self.fleet_class(shared, self.now())
+        self.engine = self.engine_class(shared, self.now())
         self.state = UP
         wanted = self._wanted(image)
         for identity in self._found():

@@ -10,7 +10,7 @@ from flyq.metadata.commands.commands import AllocateProducerIds, BumpProducerEpo
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller import cluster, controller
 from flyq.model.errors import FencedProducer, FlyqError, OutOfOrderSequence, UnknownProducer
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.produce import Produce
 from flyq.storage.log import log as log_module
 from flyq.storage.log import recovery
@@ -180,7 +180,7 @@ def p3_copies_are_answered_at_once() -> Patches:
 
     def at_once(self: Produce, queued: Any, end: int, base: int, following: int, offsets: Any = ()) -> None:
         if end < self._store.log.log_end_offset or base < self._store.log.log_end_offset - 5:
-            self._store.out.answers.append(Answer(queued.request, base, following, offsets=offsets))
+            self._store.out.answers.append(WriteOutcome(queued.request, base, following, offsets=offsets))
         else:
             wait(self, queued, end, base, following, offsets)
 

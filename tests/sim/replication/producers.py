@@ -19,7 +19,7 @@ from flyq.metadata.commands.commands import AllocateProducerIds, BumpProducerEpo
 from flyq.metadata.commands.reply import Reply
 from flyq.model.errors import DuplicateSequence, FencedProducer, OutOfOrderSequence, UnknownProducer
 from flyq.model.ids import PartitionId
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.storage.producers import evictions, sequence_check, state
 
 if TYPE_CHECKING:
@@ -241,7 +241,7 @@ class Producers:
 
     # -- answers ------------------------------------------------------------------------------------------------
 
-    def answered(self, node: Node, request: Request, answer: Answer) -> None:
+    def answered(self, node: Node, request: Request, answer: WriteOutcome) -> None:
         """P3: what a leader says, if it is heard."""
         if self.world.rng.random() < self.answer_loss:
             self.world.counts["answer lost"] += 1
@@ -269,7 +269,7 @@ class Producers:
         truth = self.world.oracle.truths[partition]
         return truth.void or truth.recovery_epoch >= 0
 
-    def _succeeded(self, owner: Producer, sent: _Sent | None, request: Request, answer: Answer) -> None:
+    def _succeeded(self, owner: Producer, sent: _Sent | None, request: Request, answer: WriteOutcome) -> None:
         for done, base in owner.done:
             if done == request:
                 same = base == answer.base_offset or self._lenient(request.partition)

@@ -1,4 +1,4 @@
-"""A simulated broker with its own Raft: the shell between the shipped machine, its disk, its peers and the metadata."""
+"""A simulated broker with its own Raft: the driver between the Raft machine, its disk, its peers and the metadata."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 own disk, judged after each step by what has been committed, sent and made durable.
 
 `RaftConsensus` stands where the ideal log does: the one sequence of committed entries, as it shows itself. `Member` is
-a broker's part in it; its shell is in `raft_broker`, the network between them in `raft_world`.
+a broker's part in it; its driver is in `raft_broker`, the network between them in `raft_world`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from flyq.raft.core.machine import Machine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
+    LoadedState,
     RaftConfig,
     Ready,
     Role,
@@ -97,7 +97,7 @@ class Member(RaftNode):
         super().__init__(number, seed, Machine, MemberStore)
         self.fs = fs
         self.config = config
-        self.boot = Boot()
+        self.boot = LoadedState()
 
     def initialise(self) -> None:
         """`cluster init`."""
@@ -115,7 +115,7 @@ class Member(RaftNode):
         return self.machine
 
     @staticmethod
-    def _chain_of(boot: Boot) -> Chain:
+    def _chain_of(boot: LoadedState) -> Chain:
         """Only its index is of use: the state is the broker's."""
         chain = Chain()
         chain.index = boot.snapshot.index if boot.snapshot else 0

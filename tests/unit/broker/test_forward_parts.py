@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from flyq.broker.native.forwarding.codec import MAX_BODY, VERSION, decode_forwarded, encode_forwarded
 from flyq.broker.native.forwarding.split import (
-    Answer,
+    PartialResponse,
     by_leader,
     by_size,
     cut,
@@ -45,7 +45,9 @@ def test_a_produce_is_cut_and_its_answer_joined_without_losing_a_byte(partitions
         assert all(partitions[at][0] == broker for at in places)
         payload = b"".join(cut_payload(message, memoryview(data), places))
         assert payload == b"".join(bytes([at]) * partitions[at][1] for at in places)
-        answers.append((places, Answer([m.ProduceResult(topic_id=7, partition=at, base_offset=at) for at in places])))
+        answers.append(
+            (places, PartialResponse([m.ProduceResult(topic_id=7, partition=at, base_offset=at) for at in places]))
+        )
     response: Any = merge(apis.PRODUCE, len(partitions), answers)[0]
     assert [r.base_offset for r in response.partitions] == list(range(len(partitions)))
 
@@ -60,7 +62,7 @@ def test_a_fetch_payload_lies_in_the_order_of_the_results(partitions: list[tuple
         data = b"".join(bytes([at]) * partitions[at][1] for at in places)
         buffers = [data[i : i + chunk] for i in range(0, len(data), chunk)]
         results = [m.FetchResult(topic_id=7, partition=at, size=partitions[at][1]) for at in places]
-        answer = Answer(results, buffers)
+        answer = PartialResponse(results, buffers)
         assert fitting(apis.FETCH, message, places, answer, 2) is answer
         answers.append((places, answer))
     response, payload = merge(apis.FETCH, len(partitions), answers)
@@ -77,13 +79,15 @@ def test_buffers_stay_whole_where_they_can() -> None:
 @pytest.mark.parametrize(
     "answer",
     [
-        Answer([]),
-        Answer([m.FetchResult(topic_id=7, partition=1), m.FetchResult(topic_id=7, partition=0)]),
-        Answer([m.FetchResult(topic_id=7, partition=0, size=3), m.FetchResult(topic_id=7, partition=1)], (b"ab",)),
-        Answer([m.FetchResult(topic_id=8, partition=0), m.FetchResult(topic_id=7, partition=1)]),
+        PartialResponse([]),
+        PartialResponse([m.FetchResult(topic_id=7, partition=1), m.FetchResult(topic_id=7, partition=0)]),
+        PartialResponse(
+            [m.FetchResult(topic_id=7, partition=0, size=3), m.FetchResult(topic_id=7, partition=1)], (b"ab",)
+        ),
+        PartialResponse([m.FetchResult(topic_id=8, partition=0), m.FetchResult(topic_id=7, partition=1)]),
     ],
 )
-def test_an_answer_that_does_not_fit_is_none(answer: Answer) -> None:
+def test_an_answer_that_does_not_fit_is_none(answer: PartialResponse) -> None:
     message = m.FetchRequest([m.FetchPartition(7, 0), m.FetchPartition(7, 1)])
     told = fitting(apis.FETCH, message, [0, 1], answer, 3)
     assert [(r.partition, r.error) for r in told.results] == [(0, NotAvailable.code), (1, NotAvailable.code)]

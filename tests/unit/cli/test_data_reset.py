@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from flyq.cli import dev
-from flyq.cli.dev import LOCK, MARK, empty_data_folder
+from flyq.cli.dev import LOCK, MARK, empty_data_directory
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
 from flyq.raft.store.store import STANDALONE_FILE
 from flyq.storage.datadir import disk_reserve as ballast
 from flyq.storage.datadir.checkpoint import CHECKPOINT_FILE
-from flyq.storage.datadir.directory import FOLDER_META
+from flyq.storage.datadir.directory import DIRECTORY_META
 from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE
 from flyq.storage.datadir.manifest import MANIFEST_FILE, REBUILD_FILE
 from flyq.storage.datadir.markers import DAMAGED_FILE, LOSSY_FILE, UNFLUSHED_FILE
@@ -22,23 +22,23 @@ from flyq.storage.datadir.scrub_times import SCRUB_FILE
 
 
 def test_a_data_folder_is_emptied(tmp_path: Path) -> None:
-    (tmp_path / FOLDER_META).write_text("x")
+    (tmp_path / DIRECTORY_META).write_text("x")
     (tmp_path / "orders-0").mkdir()
     (tmp_path / "orders-0" / "partition.meta").write_text("x")
     (tmp_path / "orders-1.7.removed").mkdir()
     (tmp_path / "checkpoint.tmp").write_text("x")
     (tmp_path / "manifest").write_text("x")
-    empty_data_folder(OsFileSystem(), str(tmp_path))
+    empty_data_directory(OsFileSystem(), str(tmp_path))
     assert [path.name for path in tmp_path.iterdir()] == [LOCK]
 
 
 def test_other_folders_are_left_alone(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("ten years")
     with pytest.raises(UsageError, match="is not a FlyQ data directory"):
-        empty_data_folder(OsFileSystem(), str(tmp_path))
+        empty_data_directory(OsFileSystem(), str(tmp_path))
     assert (tmp_path / "thesis.txt").read_text() == "ten years"
     with pytest.raises(UsageError, match="is not a directory"):
-        empty_data_folder(OsFileSystem(), str(tmp_path / "thesis.txt"))
+        empty_data_directory(OsFileSystem(), str(tmp_path / "thesis.txt"))
 
 
 def test_foreign_entries_in_a_data_folder_are_named_and_nothing_is_removed(tmp_path: Path) -> None:
@@ -50,30 +50,30 @@ def test_foreign_entries_in_a_data_folder_are_named_and_nothing_is_removed(tmp_p
     (tmp_path / "photos-2024" / "sea.jpg").write_text("x")
     (tmp_path / "manifest").mkdir()
     with pytest.raises(UsageError, match=r"did not write: manifest, photos-2024, thesis\.txt; nothing was deleted"):
-        empty_data_folder(OsFileSystem(), str(tmp_path))
+        empty_data_directory(OsFileSystem(), str(tmp_path))
     assert (tmp_path / "orders-0" / "partition.meta").exists()
     assert (tmp_path / "thesis.txt").read_text() == "ten years"
 
 
 def test_names_are_those_of_the_storage() -> None:
     written = {ballast.BALLAST_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
-    written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, FOLDER_META, LOCK, SCRUB_FILE}
+    written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE}
     assert written == dev._FILES
 
 
 def test_nothing_there_is_fine(tmp_path: Path) -> None:
-    empty_data_folder(OsFileSystem(), str(tmp_path / "new"))
-    empty_data_folder(OsFileSystem(), str(tmp_path))
+    empty_data_directory(OsFileSystem(), str(tmp_path / "new"))
+    empty_data_directory(OsFileSystem(), str(tmp_path))
     (tmp_path / "raft").mkdir()
-    empty_data_folder(OsFileSystem(), str(tmp_path))
+    empty_data_directory(OsFileSystem(), str(tmp_path))
     assert not (tmp_path / "raft").exists()
 
 
 def test_a_running_broker_keeps_its_data(tmp_path: Path) -> None:
     (tmp_path / MARK).write_text("x")
-    lock = OsFileSystem().lock_folder(str(tmp_path))
+    lock = OsFileSystem().lock_directory(str(tmp_path))
     with pytest.raises(DataFolderLocked):
-        empty_data_folder(OsFileSystem(), str(tmp_path))
+        empty_data_directory(OsFileSystem(), str(tmp_path))
     lock.release()
     assert (tmp_path / MARK).exists()

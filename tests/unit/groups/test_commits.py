@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.groups.commits import BUSY_SECONDS, LINGER_SECONDS, MOST_ENTRIES, Committing
+from flyq.groups.commits import BUSY_SECONDS, LINGER_SECONDS, MOST_ENTRIES, CommitQueue
 from flyq.groups.expiry import expired
 from flyq.metadata.commands.commands import decode_command, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset
@@ -20,7 +20,7 @@ def commit(entries: int = 1, metadata: bytes = b"") -> Commit:
 
 
 def test_what_comes_within_the_linger_shares_a_command() -> None:
-    committing = Committing()
+    committing = CommitQueue()
     committing.add("a", commit(), 10.0)
     committing.add("b", commit(2), 10.001)
     assert committing.next_due == 10.0 + LINGER_SECONDS
@@ -35,7 +35,7 @@ def test_what_comes_within_the_linger_shares_a_command() -> None:
 
 
 def test_what_comes_while_a_command_is_under_way_shares_the_next() -> None:
-    committing = Committing()
+    committing = CommitQueue()
     committing.add("a", commit(), 1.0)
     [first] = committing.take(1.0 + LINGER_SECONDS)
     for n in range(20):
@@ -50,7 +50,7 @@ def test_what_comes_while_a_command_is_under_way_shares_the_next() -> None:
 
 
 def test_many_are_due_at_once_and_split() -> None:
-    committing = Committing()
+    committing = CommitQueue()
     for n in range(7):
         committing.add(n, commit(100), 1.0)
     batches = committing.take(1.0)
@@ -61,7 +61,7 @@ def test_many_are_due_at_once_and_split() -> None:
 
 
 def test_bounds() -> None:
-    committing = Committing()
+    committing = CommitQueue()
     with pytest.raises(InvalidRequest):
         committing.add("huge", commit(1200, bytes(MAX_OFFSET_METADATA)), 1.0)
     large = commit(500, bytes(MAX_OFFSET_METADATA))
@@ -84,7 +84,7 @@ def test_bounds() -> None:
 )
 def test_a_commit_that_no_command_takes_is_refused_alone(bad: CommittedOffset) -> None:
     """The protocol allows these values. In a shared command they would be everybody's refusal."""
-    committing = Committing()
+    committing = CommitQueue()
     committing.add("good", commit(), 1.0)
     with pytest.raises(InvalidRequest, match="out of range"):
         committing.add("bad", Commit(b"g", b"m", 5, 1, 9, [bad]), 1.0)
@@ -93,7 +93,7 @@ def test_a_commit_that_no_command_takes_is_refused_alone(bad: CommittedOffset) -
 
 
 def test_who_waits_when_the_broker_stops_is_told() -> None:
-    committing = Committing()
+    committing = CommitQueue()
     committing.add("under way", commit(), 1.0)
     committing.take(2.0)
     committing.add("waiting", commit(), 3.0)

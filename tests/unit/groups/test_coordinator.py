@@ -10,7 +10,7 @@ import pytest
 
 from flyq.groups.active import GATHER_SECONDS
 from flyq.groups.coordinator import JOIN_BURST, JOINS_PER_SECOND, GroupCoordinator, JoinRateLimiter
-from flyq.groups.members import NEW_COORDINATOR_SECONDS, Answer, Moment, Propose
+from flyq.groups.members import NEW_COORDINATOR_SECONDS, MemberResponse, Moment, Propose
 from flyq.metadata.commands.commands import (
     AddPartitions,
     BrokerEndpoint,
@@ -87,7 +87,7 @@ class Bench:
     def take(self) -> None:
         assert self.coordinator is not None
         for out in self.coordinator.take():
-            if isinstance(out, Answer):
+            if isinstance(out, MemberResponse):
                 assert out.token not in self.answers
                 again = decode_message(GroupHeartbeatResponse, encode_message(out.response))
                 assert again == out.response

@@ -18,7 +18,7 @@ from flyq.model.errors import DataFolderLocked
 _HOLD_LOCK = """
 import sys
 from flyq.host.os_filesystem import OsFileSystem
-lock = OsFileSystem().lock_folder(sys.argv[1])
+lock = OsFileSystem().lock_directory(sys.argv[1])
 print("locked", flush=True)
 sys.stdin.readline()
 """
@@ -32,11 +32,11 @@ def test_the_lock_names_its_holder_and_ends_with_the_process(tmp_path: Path) -> 
     try:
         assert holder.stdout is not None and holder.stdout.readline() == "locked\n"
         with pytest.raises(DataFolderLocked, match=f"pid {holder.pid}"):
-            fs.lock_folder(str(tmp_path))
+            fs.lock_directory(str(tmp_path))
     finally:
         holder.kill()  # no release: the kernel does it
         holder.communicate()
-    fs.lock_folder(str(tmp_path)).release()
+    fs.lock_directory(str(tmp_path)).release()
 
 
 def test_cached_reads_give_way_when_the_kernel_would_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

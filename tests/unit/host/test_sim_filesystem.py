@@ -154,7 +154,7 @@ def test_a_killed_process_loses_nothing_but_its_handles() -> None:
     fs = disk()
     file = fs.open_append("/d/f")
     file.append([b"cached"])
-    lock = fs.lock_folder("/d")
+    lock = fs.lock_directory("/d")
     boot = fs.boot_identity("/d")
     fs.kill()
     assert fs.read_bytes("/d/f") == b"cached"
@@ -162,10 +162,10 @@ def test_a_killed_process_loses_nothing_but_its_handles() -> None:
     with pytest.raises(OSError) as caught:
         file.append([b"x"])
     assert caught.value.errno == errno.EBADF
-    again = fs.lock_folder("/d")
+    again = fs.lock_directory("/d")
     lock.release()  # the dead process's object frees nothing of the new one
     with pytest.raises(DataFolderLocked):
-        fs.lock_folder("/d")
+        fs.lock_directory("/d")
     again.release()
 
 
@@ -277,7 +277,7 @@ def test_a_read_only_disk_is_read_only() -> None:
         lambda: fs.unlink("/d/f"),
         lambda: fs.rename("/d/f", "/d/g"),
         lambda: fs.make_dirs("/d/h"),
-        lambda: fs.lock_folder("/d"),
+        lambda: fs.lock_directory("/d"),
     ):
         with pytest.raises(OSError) as caught:
             use()

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from flyq.host.temporary import temporary_folder
+from flyq.host.temporary import temporary_directory
 
 
 def test_it_goes_with_all_that_is_in_it() -> None:
-    with temporary_folder("flyq-test-") as name:
+    with temporary_directory("flyq-test-") as name:
         folder = Path(name)
         assert folder.name.startswith("flyq-test-") and not [*folder.iterdir()]
         (folder / "data").mkdir()
         (folder / "data" / "file").write_text("x")
     assert not folder.exists()
-    with temporary_folder("flyq-test-") as name:
+    with temporary_directory("flyq-test-") as name:
         Path(name).rmdir()  # somebody was faster

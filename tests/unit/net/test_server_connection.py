@@ -387,7 +387,7 @@ async def test_a_frame_with_memory_is_read_to_its_end_beyond_the_pipeline_bound(
         calls.append(client.start_call(apis.PRODUCE, ProduceRequest([]), [bytes(2 * MIB)]))
         (connection,) = broker.registry.connections
         assert isinstance(connection, ServerConnection)
-        await until(lambda: connection._under_way == limits.MAX_PIPELINED_REQUESTS and len(connection._waiting) == 1)
+        await until(lambda: connection._in_flight == limits.MAX_PIPELINED_REQUESTS and len(connection._waiting) == 1)
         assert connection._assembler.is_idle
         gate.set_result(Reply(EMPTY_METADATA))
         async with asyncio.timeout(10):

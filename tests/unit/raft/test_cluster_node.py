@@ -1,4 +1,4 @@
-"""The shell around the machine: three nodes in one process, their network and disks in the test's hands."""
+"""The driver around the machine: three nodes in one process, their network and disks in the test's hands."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ class Bench:
         shared = ReplicationState(1, 1, self.image)
         shared.lease = EndlessLease(1)
         self.partitions: dict[PartitionId, Partition] = {}
-        self.shell = ReplicationDriver(
+        self.driver = ReplicationDriver(
             self.context, shared, None, lambda _: None, lambda p: self.partitions[p].advanced(), lambda: None
         )
         self._next = 1
@@ -78,7 +78,7 @@ class Bench:
     async def close(self) -> None:
         """As a crash does, but for what was to be flushed."""
         self.flusher.holding = False
-        await self.shell.stop(LogClosed("the test is over"))
+        await self.driver.stop(LogClosed("the test is over"))
         self.logs.close_all(clean=False)
         self.context.close()
 
@@ -88,23 +88,23 @@ class Bench:
         wanted = TopicConfig(**config)  # type: ignore[arg-type]
         log = self.logs.create(identity, wanted)
         state = PartitionState(identity.topic_id, 0, (1,), (1,), (), 1, 1, 1)
-        replica = self.shell.add(log, state, 1, wanted)
-        partition = Partition(identity.topic, replica, self.shell, self.context)
+        replica = self.driver.add(log, state, 1, wanted)
+        partition = Partition(identity.topic, replica, self.driver, self.context)
         self.partitions[partition.id] = partition
-        await self.shell.runner.idle(partition.id)
+        await self.driver.runner.idle(partition.id)
         return partition
 
     async def configure(self, partition: Partition, config: TopicConfig) -> None:
         """The topic's configuration has changed, and is in force."""
-        self.shell.configure(partition.id, config)
-        await self.shell.runner.idle(partition.id)
+        self.driver.configure(partition.id, config)
+        await self.driver.runner.idle(partition.id)
 
     def lead(self, partition: Partition, leader_epoch: int) -> None:
         """Metadata shows another leader epoch."""
         before = partition.replica.state
         after = msgspec.structs.replace(before, leader_epoch=leader_epoch, partition_epoch=before.partition_epoch + 1)
         topic = TopicState(partition.topic, before.topic_id, {}, (after,))
-        self.shell.apply(self.image, Delta((), (), (Moved(topic, before, after),), (), ()))
+        self.driver.apply(self.image, Delta((), (), (Moved(topic, before, after),), (), ()))
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""What the shell does in the background: nothing of it is lost silently."""
+"""What the driver does in the background: nothing of it is lost silently."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_a_defect_ends_the_broker_with_its_reason(
         raise KeyError("a defect")
 
     monkeypatch.setattr(bench.context, "on_fatal", lambda error: reason.done() or reason.set_result(error))
-    monkeypatch.setattr(bench.shell.engine, part, broken)
+    monkeypatch.setattr(bench.driver.engine, part, broken)
     await bench.partition(flush_policy="os")  # is marked first
     async with asyncio.timeout(10):
         assert (await reason).message == "replication failed with KeyError: 'a defect'"
@@ -52,8 +52,8 @@ class Sender:
 async def test_a_frame_that_cannot_be_sent_holds_up_no_other(bench: Bench) -> None:
     sender = Sender()
     shared = ReplicationState(1, 1, Three(1).machine.image)
-    shell = ReplicationDriver(bench.context, shared, sender, lambda _: None, lambda _: None, lambda: None)
+    driver = ReplicationDriver(bench.context, shared, sender, lambda _: None, lambda _: None, lambda: None)
     async with asyncio.timeout(10):
         await sender.sent.wait()
-    await shell.stop(LogClosed("the test is over"))
+    await driver.stop(LogClosed("the test is over"))
     assert sender.refused and bench.fatal == []

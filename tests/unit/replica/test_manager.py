@@ -40,7 +40,7 @@ from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
 from flyq.records.validation import check_produced
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
 from flyq.storage.datadir.manifest import Manifest
@@ -111,10 +111,10 @@ class Cluster:
             self.manager = None
 
 
-async def append(partition: Partition, value: bytes) -> Answer:
+async def append(partition: Partition, value: bytes) -> WriteOutcome:
     batch = build_batch([Message(value)], now_ms=NOW)
     result = partition.produce(memoryview(batch), check_produced(batch), -1, -1)
-    return result if isinstance(result, Answer) else await result
+    return result if isinstance(result, WriteOutcome) else await result
 
 
 async def test_topics_come_and_go_and_come_again(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
 from flyq.replica.core.leader import FULL_SECONDS
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.state import Limits
 from flyq.replica.partition import Partition
 from tests.unit.replica.conftest import Bench
@@ -36,17 +36,17 @@ ALL = -1
 
 def produce(
     partition: Partition, values: Sequence[bytes], acks: int = ALL, epoch: int = -1
-) -> Answer | asyncio.Future[Answer]:
+) -> WriteOutcome | asyncio.Future[WriteOutcome]:
     batch = build_batch([Message(value) for value in values], now_ms=1_700_000_000_000)
     return partition.produce(memoryview(batch), check_produced(batch), acks, epoch)
 
 
-async def outcome(result: Answer | asyncio.Future[Answer]) -> Answer:
-    return result if isinstance(result, Answer) else await result
+async def outcome(result: WriteOutcome | asyncio.Future[WriteOutcome]) -> WriteOutcome:
+    return result if isinstance(result, WriteOutcome) else await result
 
 
 def places(answer: object) -> tuple[int, int]:
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, WriteOutcome)
     return answer.base_offset, answer.next_offset
 
 
@@ -64,7 +64,7 @@ async def test_group_acknowledges_only_what_is_on_the_disk(bench: Bench) -> None
     pending = produce(partition, [b"a", b"b"])
     one = produce(partition, [b"c"], acks=1)
     none = produce(partition, [b"d"], acks=0)
-    assert isinstance(none, Answer)
+    assert isinstance(none, WriteOutcome)
     await asyncio.sleep(0)
     assert isinstance(pending, asyncio.Future)
     assert not pending.done()
@@ -145,7 +145,7 @@ async def test_appends_keep_their_order_while_a_worker_changes_the_log(bench: Be
 
     partition.log.roll = slow  # type: ignore[method-assign]
     partition.replica.roll()
-    bench.shell.act()
+    bench.driver.act()
     await entered.wait()
     queued = [produce(partition, [b"%d" % i]) for i in range(1, 6)]
     assert all(isinstance(result, asyncio.Future) for result in queued)
@@ -281,8 +281,8 @@ async def test_closing_answers_everybody(bench: Bench) -> None:
     bench.flusher.holding = True
     pending = produce(partition, [b"b"])
     partition.close("topic x was deleted")
-    bench.shell.engine.remove(partition.id)
-    bench.shell.act()
+    bench.driver.engine.remove(partition.id)
+    bench.driver.act()
     with pytest.raises(NotLeader, match="outcome of the write is unknown"):
         await outcome(pending)
     with pytest.raises(LogClosed, match="topic x was deleted"):

@@ -14,7 +14,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_PAYLOAD
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.isr import IsrProposer, may_join, must_leave, new_high_watermark, quorum
-from flyq.replica.core.lease import Beat, Lease
+from flyq.replica.core.lease import BrokerHeartbeat, Lease
 from flyq.replica.core.links import FRAME_BYTES, UNREACHED_SECONDS, Link
 from flyq.replica.core.messages import NONE, PartitionAck, PartitionPush, PeerFrame
 from flyq.replica.core.progress import Progress
@@ -42,7 +42,7 @@ def test_the_lease_counts_from_when_the_heartbeat_was_sent() -> None:
     lease = Lease(4)
     assert not lease.held(0.0)
     beat = lease.beat(10.0, 7)
-    assert beat == Beat(1, 4, 7)
+    assert beat == BrokerHeartbeat(1, 4, 7)
     assert lease.beat(10.2, 7) is None
     lease.answered(1)
     assert lease.held(10.99) and not lease.held(11.0)
@@ -161,7 +161,7 @@ def judged(sessions: Sessions, image: MetadataImage, begin: float, end: float) -
 
 def test_silence_for_a_session_fences() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
-    sessions.heard(2, Beat(1, 1, 3), 1.0)
+    sessions.heard(2, BrokerHeartbeat(1, 1, 3), 1.0)
     assert judged(sessions, image, 0.1, 1.5) == []
     found = judged(sessions, image, 1.5, 1.9)
     assert found == [FenceBroker(3, 1)]
@@ -170,8 +170,8 @@ def test_silence_for_a_session_fences() -> None:
 
 def test_a_late_judge_extends_every_session() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
-    sessions.heard(2, Beat(1, 1, 3), 0.1)
-    sessions.heard(3, Beat(1, 1, 3), 0.1)
+    sessions.heard(2, BrokerHeartbeat(1, 1, 3), 0.1)
+    sessions.heard(3, BrokerHeartbeat(1, 1, 3), 0.1)
     assert sessions.tick(image, 0.1) == []
     assert sessions.tick(image, 60.0) == []
     assert judged(sessions, image, 60.1, 61.2) == []
@@ -189,10 +189,10 @@ def test_who_is_heard_in_its_present_life_is_unfenced_once_it_knows_that_it_was(
     machine = metadata()
     image = apply(machine, 4, FenceBroker(2, 1))
     sessions = Sessions(1, 0.0)
-    sessions.heard(2, Beat(1, 1, 3), 0.1)
-    sessions.heard(3, Beat(1, 1, 3), 0.1)
+    sessions.heard(2, BrokerHeartbeat(1, 1, 3), 0.1)
+    sessions.heard(3, BrokerHeartbeat(1, 1, 3), 0.1)
     assert sessions.tick(image, 0.1) == []
-    sessions.heard(2, Beat(2, 1, 4), 0.2)
+    sessions.heard(2, BrokerHeartbeat(2, 1, 4), 0.2)
     assert sessions.tick(image, 0.2) == [UnfenceBroker(2, 1)]
     assert sessions.tick(image, 0.3) == []  # not again at once
     assert sessions.tick(image, 0.71) == [UnfenceBroker(2, 1)]
@@ -203,7 +203,7 @@ def test_who_has_just_registered_is_not_fenced_for_its_life_before() -> None:
     sessions = Sessions(1, 0.0)
     image = machine.image
     for now in (0.1, 1.0, 5.0):
-        sessions.heard(3, Beat(1, 1, 3), now)
+        sessions.heard(3, BrokerHeartbeat(1, 1, 3), now)
     assert FenceBroker(2, 1) in judged(sessions, image, 0.1, 5.0)
     nonce, first = b"second__", image.brokers[2]
     image = apply(machine, 4, RegisterBroker(2, 2, nonce, {}, tried=[(1, first.nonce), (2, nonce)]))

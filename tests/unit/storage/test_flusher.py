@@ -187,7 +187,7 @@ def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int],
 def real_log(fs: SimFileSystem, number: int, cache: FileCache) -> StoredLog:
     """A log with one unflushed record."""
     identity = PartitionIdentity("c1", 5, "orders", number)
-    log = StoredLog.create(fs, f"/data/{identity.folder_name}", identity, TopicConfig(), ManualClock(), cache=cache)
+    log = StoredLog.create(fs, f"/data/{identity.directory_name}", identity, TopicConfig(), ManualClock(), cache=cache)
     log.begin_epoch(1)
     data = build_batch([Message(b"x")], now_ms=1000)
     log.prepare_append(len(data), 1000)

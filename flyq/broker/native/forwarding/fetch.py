@@ -15,7 +15,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
-from flyq.broker.native.forwarding.split import Answer, Pieces, cut, failed, merge
+from flyq.broker.native.forwarding.split import PartialResponse, Pieces, cut, failed, merge
 from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
@@ -31,8 +31,8 @@ READ_SECONDS = 5.0
 WAIT_GRACE_SECONDS = 1.0
 _PRESSED = 64 * KIB
 
-Here = Callable[[Request, Sequence[int]], Awaitable[Answer]]
-There = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[Answer]]
+Here = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
+There = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]
 """Ask this broker, or another: request, broker, places, body, payload, seconds. Neither raises a `FlyqError`."""
 
 
@@ -46,7 +46,7 @@ class ForwardedFetches:
         self.allowance = allowance
         self.numbers = itertools.count(1)
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.left_behind: set[asyncio.Task[Answer]] = set()
+        self.left_behind: set[asyncio.Task[PartialResponse]] = set()
         """Waits that nobody needs any more and whose end has not come yet."""
         self._gates: dict[int, asyncio.Semaphore] = {}
 
@@ -83,7 +83,7 @@ class ForwardedFetch:
         response, payload = merge(self._request.api, len(message.partitions), answers)
         return Reply(response, payload)
 
-    def _is_enough(self, answers: list[tuple[list[int], Answer]]) -> bool:
+    def _is_enough(self, answers: list[tuple[list[int], PartialResponse]]) -> bool:
         results = [result for _, answer in answers for result in answer.results]
         total = sum(result.size for result in results)
         least = min(self._message.min_bytes, MAX_MIN_BYTES)
@@ -91,13 +91,13 @@ class ForwardedFetch:
 
     # -- reading ------------------------------------------------------------------------------------------
 
-    async def _read(self) -> list[tuple[list[int], Answer]]:
+    async def _read(self) -> list[tuple[list[int], PartialResponse]]:
         room = min(self._message.max_bytes, MAX_FETCH_BYTES, self._owner.allowance())
         share = room // len(self._pieces)
         asked = [self._read_one(broker, places, room, share) for broker, places in self._pieces.items()]
         return list(zip(self._pieces.values(), await asyncio.gather(*asked), strict=True))
 
-    async def _read_one(self, broker: int, places: list[int], room: int, share: int) -> Answer:
+    async def _read_one(self, broker: int, places: list[int], room: int, share: int) -> PartialResponse:
         owner, request = self._owner, self._request
         if broker == owner.me:
             return await owner.here(replace(request, message=self._changed(0, share)), places)
@@ -134,7 +134,9 @@ class ForwardedFetch:
                 task.add_done_callback(self._owner.left_behind.discard)
         return not stopped.done()
 
-    def _wait_one(self, broker: int, places: list[int], message: m.FetchRequest, left: float) -> asyncio.Task[Answer]:
+    def _wait_one(
+        self, broker: int, places: list[int], message: m.FetchRequest, left: float
+    ) -> asyncio.Task[PartialResponse]:
         owner, request = self._owner, self._request
         if broker == owner.me:
             return asyncio.ensure_future(_as_task(owner.here(replace(request, message=message), places)))
@@ -144,5 +146,5 @@ class ForwardedFetch:
         return asyncio.ensure_future(_as_task(asked))
 
 
-async def _as_task(answer: Awaitable[Answer]) -> Answer:
+async def _as_task(answer: Awaitable[PartialResponse]) -> PartialResponse:
     return await answer

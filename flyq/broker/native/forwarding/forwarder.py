@@ -22,7 +22,7 @@ from flyq.broker.native.forwarding.fetch import ForwardedFetch, ForwardedFetches
 from flyq.broker.native.forwarding.split import (
     OF_BROKERS,
     SHAPES,
-    Answer,
+    PartialResponse,
     Pieces,
     by_leader,
     cut,
@@ -83,7 +83,7 @@ class Forwarding:
         self._handle = handle
         self._me = context.broker_id
         self._fetches = ForwardedFetches(self._me, self._here, self._ask, allowance)
-        self._under_way = 0
+        self._in_flight = 0
         self._received = 0
         self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
 
@@ -138,22 +138,22 @@ class Forwarding:
         return self._me if state is None or state.leader is None else state.leader
 
     def _check_room(self) -> None:
-        if self._under_way >= MOST_FORWARDS:
-            raise BrokerBusy(f"{self._under_way} forwarded requests are already in flight; retry with backoff")
+        if self._in_flight >= MOST_FORWARDS:
+            raise BrokerBusy(f"{self._in_flight} forwarded requests are already in flight; retry with backoff")
 
     def _counted(self, work: Any) -> asyncio.Task[Reply | None]:
         task: asyncio.Task[Reply | None] = asyncio.get_running_loop().create_task(work, name="flyq-forward")
-        self._under_way += 1
+        self._in_flight += 1
         task.add_done_callback(self._finished)
         return task
 
     def _finished(self, _: object) -> None:
-        self._under_way -= 1
+        self._in_flight -= 1
 
-    def _start(self, request: Request, pieces: Pieces) -> list[tuple[list[int], Awaitable[Answer]]]:
+    def _start(self, request: Request, pieces: Pieces) -> list[tuple[list[int], Awaitable[PartialResponse]]]:
         """Every piece is on its way, or appended here, when this returns: later requests come behind it."""
         loop = asyncio.get_running_loop()
-        started: list[tuple[list[int], Awaitable[Answer]]] = []
+        started: list[tuple[list[int], Awaitable[PartialResponse]]] = []
         for broker, places in pieces.items():
             if broker == self._me:
                 started.append((places, self._here(request, places)))
@@ -161,14 +161,14 @@ class Forwarding:
                 started.append((places, loop.create_task(self._there(request, broker, places))))
         return started
 
-    def _here(self, request: Request, places: Sequence[int]) -> Awaitable[Answer]:
+    def _here(self, request: Request, places: Sequence[int]) -> Awaitable[PartialResponse]:
         """The part that is led here; an error of the whole is one of each of its partitions."""
         message: Any = request.message
         payload = request.payload
         if request.api is apis.PRODUCE:
             payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
         loop = asyncio.get_running_loop()
-        done: asyncio.Future[Answer] = loop.create_future()
+        done: asyncio.Future[PartialResponse] = loop.create_future()
         try:
             result = self._handle(replace(request, message=cut(message, places), payload=payload))
         except FlyqError as error:
@@ -179,13 +179,13 @@ class Forwarding:
         done.set_result(_local(result))
         return done
 
-    async def _later(self, request: Request, places: Sequence[int], result: Awaitable[Reply | None]) -> Answer:
+    async def _later(self, request: Request, places: Sequence[int], result: Awaitable[Reply | None]) -> PartialResponse:
         try:
             return _local(await result)
         except FlyqError as error:
             return failed(request.api, request.message, places, error)
 
-    async def _there(self, request: Request, broker: int, places: list[int]) -> Answer:
+    async def _there(self, request: Request, broker: int, places: list[int]) -> PartialResponse:
         message: Any = request.message
         payload = cut_payload(message, request.payload, places) if request.api is apis.PRODUCE else ()
         allowed = getattr(message, "timeout_ms", None)
@@ -201,20 +201,20 @@ class Forwarding:
         body: bytes,
         payload: Sequence[Buffer],
         timeout: float,
-    ) -> Answer:
+    ) -> PartialResponse:
         """One call; whatever comes of it is an answer about `places`."""
         api, message = request.api, cast(Any, request.message)
         try:
             head, answered = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
             if not head and getattr(message, "acks", None) == 0:
-                return Answer(())
+                return PartialResponse(())
             response: Any = decode_message(SHAPES[api.key].response, head)
         except FlyqError as error:
             told = self._unanswered(request, broker, error)
             self._context.metrics.forwarded(api.name, told.code)
             return failed(api, message, places, told)
         self._context.metrics.forwarded(api.name, 0)
-        return fitting(api, message, places, Answer(response.partitions, (answered,)), broker)
+        return fitting(api, message, places, PartialResponse(response.partitions, (answered,)), broker)
 
     def _unanswered(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
         """What a client is told of a call that failed; it is about the request, not about the way it took."""
@@ -230,7 +230,9 @@ class Forwarding:
             )
         return NotAvailable(f"{way}did not respond to broker {self._me}: {error.message}")
 
-    async def _gather(self, request: Request, started: list[tuple[list[int], Awaitable[Answer]]]) -> Reply | None:
+    async def _gather(
+        self, request: Request, started: list[tuple[list[int], Awaitable[PartialResponse]]]
+    ) -> Reply | None:
         message: Any = request.message
         answers = [(places, await answer) for places, answer in started]
         if getattr(message, "acks", None) == 0:
@@ -331,11 +333,11 @@ class Forwarding:
         self._received -= size
 
 
-def _local(reply: Reply | None) -> Answer:
+def _local(reply: Reply | None) -> PartialResponse:
     """What this broker's own handler said; nothing for acks=0."""
     if reply is None:
-        return Answer(())
-    return Answer(cast(Any, reply.message).partitions, reply.payload, reply.settled)
+        return PartialResponse(())
+    return PartialResponse(cast(Any, reply.message).partitions, reply.payload, reply.settled)
 
 
 def _without_records(reply: Reply) -> bytes:

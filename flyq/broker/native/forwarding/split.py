@@ -23,7 +23,7 @@ Pieces = dict[int, list[int]]
 """Broker -> which partitions of the request (their places in the list) are its."""
 
 
-class Shape(NamedTuple):
+class ResponseShape(NamedTuple):
     """What an API answers: one `result` a partition, in a list inside `response`."""
 
     result: type[m.PartitionResult]
@@ -35,8 +35,8 @@ def _routed(routing: Routing) -> list[Api]:
     return [api for api in apis.APIS.values() if api.request in requests]
 
 
-SHAPES: Mapping[int, Shape] = {
-    api.key: Shape(get_args(get_type_hints(api.response)["partitions"])[0], api.response)
+SHAPES: Mapping[int, ResponseShape] = {
+    api.key: ResponseShape(get_args(get_type_hints(api.response)["partitions"])[0], api.response)
     for api in _routed(Routing.LEADER)
 }
 """APIs that are forwarded to partition leaders."""
@@ -46,7 +46,7 @@ WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
 """Their answers have a payload: `size` bytes a result."""
 
 
-class Answer(NamedTuple):
+class PartialResponse(NamedTuple):
     """What one broker said to its piece."""
 
     results: Sequence[Any]
@@ -71,14 +71,14 @@ def cut(message: Any, places: Sequence[int]) -> Any:
     return msgspec.structs.replace(message, partitions=[partitions[at] for at in places])
 
 
-def failed(api: Api, message: Any, places: Sequence[int], error: FlyqError) -> Answer:
+def failed(api: Api, message: Any, places: Sequence[int], error: FlyqError) -> PartialResponse:
     """An answer that says `error` of every partition at `places`."""
     result, fields = SHAPES[api.key].result, error_fields(error)
     refs = [message.partitions[at] for at in places]
-    return Answer([result(topic_id=ref.topic_id, partition=ref.partition, **fields) for ref in refs])
+    return PartialResponse([result(topic_id=ref.topic_id, partition=ref.partition, **fields) for ref in refs])
 
 
-def fitting(api: Api, message: Any, places: Sequence[int], answer: Answer, broker: int) -> Answer:
+def fitting(api: Api, message: Any, places: Sequence[int], answer: PartialResponse, broker: int) -> PartialResponse:
     """The answer, if it fits the piece that `broker` was asked about; else a failed one."""
     partitions = message.partitions
     fits = len(answer.results) == len(places) and all(
@@ -92,7 +92,9 @@ def fitting(api: Api, message: Any, places: Sequence[int], answer: Answer, broke
     return failed(api, message, places, NotAvailable(f"the response of broker {broker} does not match the request"))
 
 
-def merge(api: Api, count: int, answers: Iterable[tuple[Sequence[int], Answer]]) -> tuple[m.Message, list[Buffer]]:
+def merge(
+    api: Api, count: int, answers: Iterable[tuple[Sequence[int], PartialResponse]]
+) -> tuple[m.Message, list[Buffer]]:
     """The whole answer from those about pieces, each with its places; together they cover 0 to `count` - 1."""
     results: list[Any] = [None] * count
     payloads: list[Sequence[Buffer]] = [()] * count

@@ -39,7 +39,7 @@ need not look yet."""
 _LATER = (BrokerUnreachable, NotReady, OutcomeUnknown, RequestTimedOut, ConnectionLost, BrokerShuttingDown, BrokerBusy)
 
 
-class Waits(Protocol):
+class LocalPartitions(Protocol):
     """The partitions of this broker."""
 
     async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
@@ -49,7 +49,7 @@ class ServingWait:
     """Both sides of WAIT_SERVING. `calls` None = there are no other brokers."""
 
     def __init__(
-        self, me: int, partitions: Waits, image: Callable[[], MetadataImage], calls: Calls | None = None
+        self, me: int, partitions: LocalPartitions, image: Callable[[], MetadataImage], calls: Calls | None = None
     ) -> None:
         self._me = me
         self._partitions = partitions
@@ -80,7 +80,7 @@ class ServingWait:
         if not others:
             await here
             return
-        async with _Together() as group:
+        async with _FirstErrorTaskGroup() as group:
             group.create_task(here)
             for broker in others:
                 group.create_task(self._ask(broker, topic_id, count, deadline))
@@ -132,7 +132,7 @@ class ServingWait:
         return b"", ()
 
 
-class _Together(asyncio.TaskGroup):
+class _FirstErrorTaskGroup(asyncio.TaskGroup):
     """A group of tasks whose first failure is raised as it is."""
 
     async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, json_document, parse_offsets, read_file
-from flyq.cli.admin.groups.offset_plan import Goal, To
+from flyq.cli.admin.groups.offset_plan import ResetTarget, To
 from flyq.cli.admin.groups.view import info_error
 from flyq.cli.admin.previews import describe_time
 from flyq.cli.common.exit_codes import EXIT_CODES
@@ -361,15 +361,15 @@ def reset_offsets(
     from flyq.cli.admin.groups.offset_moves import finish
 
     goals = [
-        Goal(To.EARLIEST) if to_earliest else None,
-        Goal(To.LATEST) if to_latest else None,
-        None if to_offset is None else Goal(To.OFFSET, to_offset),
-        None if shift_by is None else Goal(To.SHIFT, shift_by),
-        None if by_duration is None else Goal(To.TIME, _ago(by_duration)),
+        ResetTarget(To.EARLIEST) if to_earliest else None,
+        ResetTarget(To.LATEST) if to_latest else None,
+        None if to_offset is None else ResetTarget(To.OFFSET, to_offset),
+        None if shift_by is None else ResetTarget(To.SHIFT, shift_by),
+        None if by_duration is None else ResetTarget(To.TIME, _ago(by_duration)),
         None
         if to_datetime is None
-        else Goal(To.TIME, parse_time_ms(to_datetime.removeprefix("@"), SystemClock().wall_ms())),
-        None if from_file is None else Goal(To.FILE),
+        else ResetTarget(To.TIME, parse_time_ms(to_datetime.removeprefix("@"), SystemClock().wall_ms())),
+        None if from_file is None else ResetTarget(To.FILE),
     ]
     chosen = [goal for goal in goals if goal is not None]
     if len(chosen) != 1:
@@ -398,7 +398,7 @@ async def _work(
     name: str,
     topics: Sequence[str],
     numbers: list[int] | None,
-    goal: Goal,
+    goal: ResetTarget,
     offsets: Sequence[FileOffset] | None,
     *,
     regex: bool,

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.cli.admin.groups.offset_files import FileOffset
-from flyq.cli.admin.groups.offset_plan import Bounds, Current, Goal, Move, To, plan
+from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetTarget, To, plan
 from flyq.cli.admin.groups.view import info_error
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
@@ -49,10 +49,10 @@ async def topics_of(client: Client) -> Topics:
     )
 
 
-def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, Current]:
+def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, CurrentOffset]:
     """What a group has committed, of topics that exist."""
     return {
-        TopicPartition(topics.names[entry.topic_id], entry.partition): Current(
+        TopicPartition(topics.names[entry.topic_id], entry.partition): CurrentOffset(
             entry.offset, entry.index, entry.metadata
         )
         for entry in info.offsets
@@ -60,7 +60,7 @@ def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, Current]
     }
 
 
-async def bounds_of(client: Client, tps: Iterable[TopicPartition], goal: Goal) -> dict[TopicPartition, Bounds]:
+async def bounds_of(client: Client, tps: Iterable[TopicPartition], goal: ResetTarget) -> dict[TopicPartition, Bounds]:
     """Raises what keeps a partition from being asked: nothing is moved blindly."""
     wanted = list(dict.fromkeys(tps))
     starts = await client.admin.list_offsets(dict.fromkeys(wanted, "earliest"))
@@ -83,7 +83,7 @@ async def plan_goal(
     groups: Sequence[bytes],
     chosen: Sequence[TopicPartition] | None,
     numbers: Sequence[int] | None,
-    goal: Goal,
+    goal: ResetTarget,
     topics: Topics,
 ) -> list[GroupPlan]:
     """Of each group: the `chosen` partitions, None = all that it has committed."""
@@ -109,7 +109,7 @@ async def plan_goal(
 
 async def plan_file(client: Client, wanted: Mapping[bytes, Sequence[FileOffset]], topics: Topics) -> list[GroupPlan]:
     """Of each group: what a file says. A file's topic or partition that is not there keeps its group as it is."""
-    goal = Goal(To.FILE)
+    goal = ResetTarget(To.FILE)
     infos = await client.admin._groups.describe(list(wanted))
     plans: list[GroupPlan] = []
     good: dict[bytes, dict[TopicPartition, tuple[int, bytes]]] = {}

@@ -19,14 +19,14 @@ class To(enum.Enum):
     FILE = "file"
 
 
-class Goal(NamedTuple):
+class ResetTarget(NamedTuple):
     """`value` is an offset, a distance, or a time in ms."""
 
     kind: To
     value: int = 0
 
 
-class Current(NamedTuple):
+class CurrentOffset(NamedTuple):
     """What is committed; `entry` names it."""
 
     offset: int
@@ -61,9 +61,9 @@ class Move(NamedTuple):
 
 
 def plan(
-    goal: Goal,
+    goal: ResetTarget,
     bounds: Mapping[TopicPartition, Bounds],
-    current: Mapping[TopicPartition, Current],
+    current: Mapping[TopicPartition, CurrentOffset],
     wanted: Mapping[TopicPartition, tuple[int, bytes]] | None = None,
 ) -> list[Move]:
     """The move of each partition, kept within what the log has. `wanted` are offsets and metadata of a file. With a
@@ -82,15 +82,15 @@ def plan(
     return moves
 
 
-def _entry(now: Current | None) -> int:
+def _entry(now: CurrentOffset | None) -> int:
     return 0 if now is None else now.entry
 
 
 def _asked(
-    goal: Goal,
+    goal: ResetTarget,
     tp: TopicPartition,
     there: Bounds,
-    now: Current | None,
+    now: CurrentOffset | None,
     wanted: Mapping[TopicPartition, tuple[int, bytes]],
 ) -> int | None:
     if goal.kind is To.EARLIEST:

@@ -1,4 +1,4 @@
-"""The shell of groups: commits on their way to consensus and back, and who waits when it ends."""
+"""The driver of groups: commits on their way to consensus and back, and who waits when it ends."""
 
 from __future__ import annotations
 
@@ -58,10 +58,10 @@ def consensus() -> FakeConsensus:
 
 
 @pytest.fixture
-async def shell(consensus: FakeConsensus) -> AsyncIterator[GroupDriver]:
-    shell = GroupDriver(1, MetadataImage("c"), SystemClock(), lambda: True, consensus.propose)
-    yield shell
-    await shell.stop()
+async def driver(consensus: FakeConsensus) -> AsyncIterator[GroupDriver]:
+    driver = GroupDriver(1, MetadataImage("c"), SystemClock(), lambda: True, consensus.propose)
+    yield driver
+    await driver.stop()
 
 
 def commit(offset: int = 1) -> Commit:
@@ -72,62 +72,62 @@ def whole(done: Done) -> Done:
     return done
 
 
-async def test_commits_of_one_moment_share_a_command(shell: GroupDriver, consensus: FakeConsensus) -> None:
-    waiting = [shell.commit(commit(n), whole, 5) for n in range(1, 30)]
+async def test_commits_of_one_moment_share_a_command(driver: GroupDriver, consensus: FakeConsensus) -> None:
+    waiting = [driver.commit(commit(n), whole, 5) for n in range(1, 30)]
     found = await asyncio.gather(*waiting)
     assert sum(len(command.commits) for command in consensus.commands) == 29
     assert len(consensus.commands) < 10  # one, where the machine is not slow
     assert {done.outcomes[0].entry_index for done in found} == {7}
 
 
-async def test_what_comes_meanwhile_goes_together(shell: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_what_comes_meanwhile_goes_together(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
-    first = shell.commit(commit(1), whole, 5)
+    first = driver.commit(commit(1), whole, 5)
     await consensus.reached.wait()
-    waiting = [shell.commit(commit(n), whole, 5) for n in range(2, 12)]
+    waiting = [driver.commit(commit(n), whole, 5) for n in range(2, 12)]
     consensus.gate.set()
     await asyncio.gather(first, *waiting)
     assert [len(command.commits) for command in consensus.commands] == [1, 10]
 
 
-async def test_refusals_are_told(shell: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_refusals_are_told(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.answer = (NotOwner.code, 3)
-    done = await shell.commit(commit(), whole, 5)
+    done = await driver.commit(commit(), whole, 5)
     assert isinstance(done.outcomes[0].error, NotOwner)
     consensus.answer = NotAvailable("nobody leads")
     with pytest.raises(NotAvailable):
-        await shell.commit(commit(), whole, 5)
+        await driver.commit(commit(), whole, 5)
 
 
-async def test_no_answer_in_time_is_an_unknown_outcome(shell: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_no_answer_in_time_is_an_unknown_outcome(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
-    late = shell.commit(commit(), whole, 0.02)
+    late = driver.commit(commit(), whole, 0.02)
     with pytest.raises(OutcomeUnknown):
         await late
     consensus.gate.set()  # and the answer that comes after all hurts nobody
-    assert (await shell.commit(commit(2), whole, 5)).outcomes[0].error is None
+    assert (await driver.commit(commit(2), whole, 5)).outcomes[0].error is None
 
 
-async def test_who_gave_up_hurts_nobody(shell: GroupDriver, consensus: FakeConsensus) -> None:
-    gone, stays = shell.commit(commit(1), whole, 5), shell.commit(commit(2), whole, 5)
+async def test_who_gave_up_hurts_nobody(driver: GroupDriver, consensus: FakeConsensus) -> None:
+    gone, stays = driver.commit(commit(1), whole, 5), driver.commit(commit(2), whole, 5)
     gone.cancel()
     assert (await stays).outcomes[0].error is None
 
 
-async def test_the_end_answers_everybody(shell: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_the_end_answers_everybody(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
-    under_way = shell.commit(commit(1), whole, 5)
+    under_way = driver.commit(commit(1), whole, 5)
     await consensus.reached.wait()
-    waits = shell.commit(commit(2), whole, 5)
-    await shell.stop()
+    waits = driver.commit(commit(2), whole, 5)
+    await driver.stop()
     for answer in (under_way, waits):
         with pytest.raises(OutcomeUnknown):
             await answer
     with pytest.raises(BrokerShuttingDown):
-        shell.commit(commit(3), whole, 5)
+        driver.commit(commit(3), whole, 5)
     request = GroupHeartbeatRequest(b"g", b"m", 0, 1, topics=["t"])
     with pytest.raises(BrokerShuttingDown):
-        await shell.heartbeat(request, "", "")
+        await driver.heartbeat(request, "", "")
 
 
 async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
@@ -148,12 +148,12 @@ async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
         return asked[-1]
 
     clock = ManualClock()
-    shell = GroupDriver(1, machine.image, clock, lambda: True, propose)
+    driver = GroupDriver(1, machine.image, clock, lambda: True, propose)
 
     async def leave(times: int) -> None:
         for seq in range(times):
             clock.advance(2)  # the coordinator repeats what metadata does not show after a second
-            shell.heartbeat(GroupHeartbeatRequest(b"g", b"m", LEAVE, seq), "", "").add_done_callback(
+            driver.heartbeat(GroupHeartbeatRequest(b"g", b"m", LEAVE, seq), "", "").add_done_callback(
                 asyncio.Future.exception
             )
             await asyncio.sleep(0)
@@ -164,4 +164,4 @@ async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
     await asyncio.sleep(0.01)
     await leave(50)
     assert len(asked) == 2
-    await shell.stop()
+    await driver.stop()

@@ -152,7 +152,7 @@ def test_reindex_repairs_an_index(folder: Path, capfdbinary: pytest.CaptureFixtu
 
 def test_reindex_keeps_away_from_a_running_broker(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     (folder.parent / "flyq.meta").write_text("x")
-    lock = FS.lock_folder(str(folder.parent))
+    lock = FS.lock_directory(str(folder.parent))
     for path in (folder, first_segment(folder), folder.parent):
         code, _, err = flyq(capfdbinary, "log", "reindex", path)
         assert code == 1

@@ -13,54 +13,54 @@ from flyq.client.cluster.broker_selector import BrokerSelector
 
 
 @pytest.fixture
-def roads() -> BrokerSelector:
+def selector() -> BrokerSelector:
     return BrokerSelector(Random(1), 30.0)
 
 
 NOBODY: frozenset[int] = frozenset()
 
 
-def test_open_connections_come_first(roads: BrokerSelector) -> None:
-    assert roads.order([1, 2, 3], frozenset((3,)), NOBODY, 0.0)[0] == 3
+def test_open_connections_come_first(selector: BrokerSelector) -> None:
+    assert selector.order([1, 2, 3], frozenset((3,)), NOBODY, 0.0)[0] == 3
 
 
-def test_everybody_is_asked_in_turn(roads: BrokerSelector) -> None:
+def test_everybody_is_asked_in_turn(selector: BrokerSelector) -> None:
     asked = []
     for now in range(1, 7):
-        broker = roads.order([1, 2, 3], frozenset((1, 2, 3)), NOBODY, float(now))[0]
-        roads.asked(broker, float(now))
-        roads.answered(broker)
+        broker = selector.order([1, 2, 3], frozenset((1, 2, 3)), NOBODY, float(now))[0]
+        selector.asked(broker, float(now))
+        selector.answered(broker)
         asked.append(broker)
     assert asked[:3] == asked[3:] and sorted(asked[:3]) == [1, 2, 3]
 
 
-def test_who_keeps_silent_comes_last_until_he_answers(roads: BrokerSelector) -> None:
-    roads.asked(1, 10.0)
-    assert not roads.is_silent(1, 10.4) and roads.is_silent(1, 10.5)
-    assert roads.order([1, 2], frozenset((1,)), NOBODY, 11.0) == [2, 1]
-    roads.asked(1, 12.0)
-    assert roads.is_silent(1, 12.0), "the first question is still open"
-    roads.answered(1)
-    assert not roads.is_silent(1, 99.0)
+def test_who_keeps_silent_comes_last_until_he_answers(selector: BrokerSelector) -> None:
+    selector.asked(1, 10.0)
+    assert not selector.is_silent(1, 10.4) and selector.is_silent(1, 10.5)
+    assert selector.order([1, 2], frozenset((1,)), NOBODY, 11.0) == [2, 1]
+    selector.asked(1, 12.0)
+    assert selector.is_silent(1, 12.0), "the first question is still open"
+    selector.answered(1)
+    assert not selector.is_silent(1, 99.0)
 
 
-def test_an_answer_that_came_too_late_counts(roads: BrokerSelector) -> None:
-    roads.asked(1, 10.0)
-    roads.heard(1, 10.0)
-    roads.heard(2, 10.0)
-    assert roads.is_silent(1, 11.0)
-    roads.heard(1, 10.8)
-    assert not roads.is_silent(1, 11.0)
+def test_an_answer_that_came_too_late_counts(selector: BrokerSelector) -> None:
+    selector.asked(1, 10.0)
+    selector.heard(1, 10.0)
+    selector.heard(2, 10.0)
+    assert selector.is_silent(1, 11.0)
+    selector.heard(1, 10.8)
+    assert not selector.is_silent(1, 11.0)
 
 
-def test_who_is_to_be_avoided_comes_behind_everybody(roads: BrokerSelector) -> None:
-    roads.asked(2, 0.0)
-    assert roads.order([1, 2, 3], frozenset((1,)), frozenset((1,)), 9.0) == [3, 2, 1]
+def test_who_is_to_be_avoided_comes_behind_everybody(selector: BrokerSelector) -> None:
+    selector.asked(2, 0.0)
+    assert selector.order([1, 2, 3], frozenset((1,)), frozenset((1,)), 9.0) == [3, 2, 1]
 
 
-def test_addresses_that_are_known_are_not_tried_twice(roads: BrokerSelector) -> None:
+def test_addresses_that_are_known_are_not_tried_twice(selector: BrokerSelector) -> None:
     a, b = Address("h", 1), Address("h", 2)
-    assert roads.addresses([a, b], [a]) == [b]
+    assert selector.addresses([a, b], [a]) == [b]
 
 
 def test_patience_is_a_part_of_the_timeout() -> None:
@@ -70,9 +70,9 @@ def test_patience_is_a_part_of_the_timeout() -> None:
 @given(st.lists(st.tuples(st.sampled_from("aq"), st.integers(1, 5)), max_size=30), st.sets(st.integers(1, 5)))
 @settings(deadline=None)
 def test_an_order_holds_everybody_once(history: list[tuple[str, int]], avoid: set[int]) -> None:
-    roads = BrokerSelector(Random(1), 30.0)
+    selector = BrokerSelector(Random(1), 30.0)
     for now, (kind, broker) in enumerate(history):
-        roads.asked(broker, float(now)) if kind == "q" else roads.answered(broker)
-    order = roads.order(range(1, 6), frozenset((1, 2)), frozenset(avoid), 100.0)
+        selector.asked(broker, float(now)) if kind == "q" else selector.answered(broker)
+    order = selector.order(range(1, 6), frozenset((1, 2)), frozenset(avoid), 100.0)
     assert sorted(order) == [1, 2, 3, 4, 5]
     assert set(order[len(order) - len(avoid) :]) == avoid

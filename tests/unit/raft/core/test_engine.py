@@ -14,7 +14,7 @@ from flyq.raft.core.engine import Engine
 from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
+    LoadedState,
     RaftConfig,
     Ready,
     Result,
@@ -24,8 +24,8 @@ from flyq.raft.machine_types import (
 from tests.support.clock import ManualClock
 
 
-def engine(voters: tuple[int, ...] = (0,), boot: Boot | None = None, clock: ManualClock | None = None) -> Engine:
-    return Engine(RaftConfig(node_id=0, voters=voters), boot or Boot(), clock or ManualClock(), lambda: 0.5)
+def engine(voters: tuple[int, ...] = (0,), boot: LoadedState | None = None, clock: ManualClock | None = None) -> Engine:
+    return Engine(RaftConfig(node_id=0, voters=voters), boot or LoadedState(), clock or ManualClock(), lambda: 0.5)
 
 
 def finish(engine: Engine) -> Ready:

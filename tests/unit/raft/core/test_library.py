@@ -20,7 +20,7 @@ from flyq.raft.core.elections import Election
 from flyq.raft.core.library import Library, _Journal, _SyncObj
 from flyq.raft.core.machine import Machine
 from flyq.raft.journal_format import KIND_COMMAND, Entry
-from flyq.raft.machine_types import Boot, PeerUp, Propose, RaftBroken, Result, Role, SnapshotData, Stalled, Tick
+from flyq.raft.machine_types import LoadedState, PeerUp, Propose, RaftBroken, Result, Role, SnapshotData, Stalled, Tick
 from flyq.raft.messages import Append, VoteReply
 from tests.sim.raft.mutants import EDITS, LIBRARY_EDITS, OLD_REPLIES_COUNT, RECEIVE
 from tests.sim.raft.run import run_seed
@@ -31,7 +31,7 @@ from tests.unit.raft.core import test_machine_elections as elections
 
 
 def test_a_sole_voter_leads_and_commits_only_what_is_durable() -> None:
-    bench = Bench(1, Boot(term=3, vote=0, entries=log(3, 3)))
+    bench = Bench(1, LoadedState(term=3, vote=0, entries=log(3, 3)))
     bench.give(Stalled(300_000), Tick())
     assert (bench.machine.role, bench.commit) == (Role.CANDIDATE, 0)
     bench.write(1)
@@ -41,7 +41,7 @@ def test_a_sole_voter_leads_and_commits_only_what_is_durable() -> None:
 
 
 def test_a_long_backlog_is_not_scanned() -> None:
-    bench = Bench(boot=Boot(term=1, entries=log(*[1] * 2000)))
+    bench = Bench(boot=LoadedState(term=1, entries=log(*[1] * 2000)))
     bench.lead()
     bench.write()
     with mock.patch.object(bench.machine.log, "term_at", wraps=bench.machine.log.term_at) as reads:
@@ -81,7 +81,7 @@ def test_an_append_after_an_entry_of_another_term_is_rejected() -> None:
 
 
 def test_an_unverified_tail_is_not_committed() -> None:
-    bench = Bench(boot=Boot(term=2, entries=log(1, 1, 1)))
+    bench = Bench(boot=LoadedState(term=2, entries=log(1, 1, 1)))
     bench.append(1, 2, (1, 1), commit=3, last=3)
     assert bench.commit == 1
 
@@ -94,7 +94,7 @@ def test_a_delayed_append_does_not_lower_the_commit_index() -> None:
 
 
 def test_an_append_may_start_inside_the_snapshot() -> None:
-    bench = Bench(boot=Boot(term=1, snapshot=SnapshotData(2, 1, b"")))
+    bench = Bench(boot=LoadedState(term=1, snapshot=SnapshotData(2, 1, b"")))
     bench.append(1, 1, (1, 1), 1, 1)
     assert bench.last_reply().received == 3
 
@@ -119,7 +119,7 @@ def test_a_peer_that_lost_its_disk_no_longer_counts() -> None:
 
 
 def test_a_prevote_compares_logs_and_changes_nothing() -> None:
-    bench = quiet(Bench(boot=Boot(term=2, vote=1, entries=log(1, 2))))
+    bench = quiet(Bench(boot=LoadedState(term=2, vote=1, entries=log(1, 2))))
     bench.receive(2, ask(2, pre=True), ask(7, pre=True), ask(2, (9, 1), pre=True), ask(1, pre=True), ask(2))
     assert [response.granted for response in bench.take(VoteReply)] == [True, True, False, False, False]
     assert (bench.machine.term, bench.machine.vote, bench.steps) == (2, 1, [])

@@ -6,7 +6,7 @@ import pytest
 
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
+    LoadedState,
     PeerDown,
     PeerUp,
     RaftBroken,
@@ -68,7 +68,7 @@ def test_two_leaders_in_one_term_end_the_process() -> None:
 
 def test_success_acknowledges_the_matched_index_only() -> None:
     """A tail that the message says nothing about is not acknowledged."""
-    bench = Bench(boot=Boot(term=1, entries=log(1, 1, 1, 1)))
+    bench = Bench(boot=LoadedState(term=1, entries=log(1, 1, 1, 1)))
     bench.append(1, 1, (2, 1), commit=4)
     assert bench.last_reply().matched == 2
     assert bench.commit == 2
@@ -130,7 +130,7 @@ def test_the_leaders_own_entry_counts_when_it_is_durable() -> None:
 
 
 def test_entries_of_an_older_term_commit_only_under_one_of_this_term() -> None:
-    bench = Bench(boot=Boot(term=1, entries=log(1, 1)))
+    bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
     bench.lead()
     bench.write()
     bench.accept(1, 2)
@@ -140,7 +140,7 @@ def test_entries_of_an_older_term_commit_only_under_one_of_this_term() -> None:
 
 
 def test_a_late_reply_of_an_older_term_changes_nothing() -> None:
-    bench = Bench(boot=Boot(term=4))
+    bench = Bench(boot=LoadedState(term=4))
     bench.lead()
     bench.write()
     bench.receive(1, AppendReply(4, True, 1, 1, 1, 0, bench.now, False))
@@ -159,7 +159,7 @@ def test_a_reply_of_a_former_life_changes_nothing() -> None:
 
 def test_a_refusal_leads_to_one_probe_behind_the_hint() -> None:
     """RF7: prev 8 was refused, the peer's log ends at 3."""
-    bench = Bench(boot=Boot(term=1, entries=log(*[1] * 8)), heartbeat_ms=100)
+    bench = Bench(boot=LoadedState(term=1, entries=log(*[1] * 8)), heartbeat_ms=100)
     term = bench.lead()
     bench.sent.clear()
     bench.receive(1, AppendReply(term, False, 8, 0, 0, 3, bench.now, False))
@@ -172,7 +172,7 @@ def test_a_refusal_leads_to_one_probe_behind_the_hint() -> None:
 
 
 def test_a_stale_refusal_does_not_go_below_what_is_matched() -> None:
-    bench = Bench(boot=Boot(term=1, entries=log(1, 1)))
+    bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
     term = bench.lead()
     bench.accept(1, 3)
     bench.sent.clear()
@@ -195,7 +195,7 @@ def test_messages_follow_each_other_within_the_window() -> None:
 
 
 def test_a_new_life_is_probed_from_nothing_and_a_lost_connection_from_what_is_matched() -> None:
-    bench = Bench(boot=Boot(term=1, entries=log(1, 1, 1)))
+    bench = Bench(boot=LoadedState(term=1, entries=log(1, 1, 1)))
     bench.lead()
     bench.accept(1, 4)
     bench.give(PeerDown(1), PeerUp(1, 1, life(1), False))

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.raft.machine_types import (
-    Boot,
+    LoadedState,
     PeerDown,
     PeerUp,
     Result,
@@ -78,7 +78,7 @@ def test_a_higher_term_is_stored_before_anything_shows_it() -> None:
 
 
 def test_a_candidate_with_an_older_log_gets_no_vote() -> None:
-    bench = quiet(Bench(boot=Boot(term=3, entries=log(1, 3))))
+    bench = quiet(Bench(boot=LoadedState(term=3, entries=log(1, 3))))
     for term, last in ((4, (5, 2)), (5, (1, 3))):
         bench.receive(1, ask(term, last))
         bench.write()
@@ -99,7 +99,7 @@ def test_who_hears_a_leader_does_not_vote_unless_the_leader_asked_for_it(pre: bo
 
 
 def test_prevote_changes_no_term_and_is_asked_before_every_election() -> None:
-    bench = Bench(boot=Boot(term=5))
+    bench = Bench(boot=LoadedState(term=5))
     bench.receive(1, ask(8, pre=True))
     assert (bench.machine.term, bench.steps) == (5, [])
     bench.wait(60_000)
@@ -110,7 +110,7 @@ def test_prevote_changes_no_term_and_is_asked_before_every_election() -> None:
 
 def test_a_refusal_shows_the_higher_term_and_it_is_adopted() -> None:
     """RF8: a long log in an old term and a short log in a new one do not refuse each other for ever."""
-    long, short = Bench(boot=Boot(term=3, entries=log(1, 2, 3))), Bench(boot=Boot(term=7, entries=log(1)))
+    long, short = Bench(boot=LoadedState(term=3, entries=log(1, 2, 3))), Bench(boot=LoadedState(term=7, entries=log(1)))
     long.wait(1000)
     request = long.take(VoteRequest, 1)[0]
     quiet(short).receive(1, request)
@@ -311,7 +311,7 @@ def test_a_second_request_does_not_lengthen_a_transfer() -> None:
 
 
 def test_a_probe_that_is_not_answered_is_repeated_without_its_entries() -> None:
-    bench = Bench(boot=Boot(term=1, entries=log(1, 1)))
+    bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
     bench.lead()
     assert [len(m.entries) for m in bench.take(Append, 1)] == [1]
     bench.wait(350)

@@ -9,7 +9,7 @@ from flyq.model.limits import MAX_COMMAND_BYTES
 from flyq.raft.core.rejoin import ALONE_MS, UNSEEN_TERMS
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
+    LoadedState,
     PeerDown,
     PeerUp,
     RaftConfig,
@@ -77,7 +77,7 @@ def test_what_nobody_waits_for_any_more_takes_room_until_it_is_committed() -> No
 
 def test_a_new_leader_counts_what_it_found_uncommitted() -> None:
     """Else the log would grow by as much with each change of leaders."""
-    bench = Bench(boot=Boot(term=1, entries=log(*[1] * 20)), max_pending_bytes=10 * 612)
+    bench = Bench(boot=LoadedState(term=1, entries=log(*[1] * 20)), max_pending_bytes=10 * 612)
     bench.lead()
     bench.write()
     bench.propose(1)
@@ -117,7 +117,7 @@ def test_a_deposed_leader_answers_unknown_once_and_not_success() -> None:
 
 
 def wiped(voters: int = 3) -> Bench:
-    return Bench(voters, Boot(full=False))
+    return Bench(voters, LoadedState(full=False))
 
 
 def tell(bench: Bench, peer: int, term: int, *, rejoin: bool = False) -> None:
@@ -235,7 +235,7 @@ def test_a_demand_to_rejoin_takes_the_marker_away() -> None:
 
 def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
     """RF19: not before that one had time to answer, and with a vote spent beyond all terms it may have voted in."""
-    bench = Bench(boot=Boot(full=False, loss_accepted=True))
+    bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
     bench.wait(ALONE_MS - 100)
@@ -248,7 +248,7 @@ def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
 
 def test_an_operators_word_does_not_stand_for_a_copy_of_the_metadata() -> None:
     """With nobody, or only with others that lost theirs, a new cluster would begin in the place of the old one."""
-    bench = Bench(boot=Boot(full=False, loss_accepted=True))
+    bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
     bench.wait(ALONE_MS + 1000)
     tell(bench, 1, 6, rejoin=True)
     bench.wait(ALONE_MS)
@@ -262,7 +262,7 @@ def test_an_operators_word_does_not_stand_for_a_copy_of_the_metadata() -> None:
 
 
 def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
-    bench = Bench(5, Boot(full=False, loss_accepted=True))
+    bench = Bench(5, LoadedState(full=False, loss_accepted=True))
     bench.wait(1)
     for peer in (1, 2, 3):
         tell(bench, peer, 6)
@@ -279,7 +279,7 @@ def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
 
 
 def test_a_rejoin_without_all_does_not_wait_for_a_leader_that_fell_silent() -> None:
-    bench = Bench(boot=Boot(full=False, loss_accepted=True))
+    bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
     bench.wait(ALONE_MS - 100)

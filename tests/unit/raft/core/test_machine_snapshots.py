@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from flyq.raft.machine_types import (
-    Boot,
     InstallSnapshot,
+    LoadedState,
     NoteCommit,
     PeerDown,
     PeerUp,
@@ -24,7 +24,7 @@ from tests.support.raft_bench import Bench, chunk, follower, life, log
 
 def test_a_snapshot_moves_the_commit_index_only_when_it_is_installed() -> None:
     """And acknowledges its own index only; the unverified tail is gone."""
-    bench = Bench(boot=Boot(term=2, entries=log(*[1] * 9)))
+    bench = Bench(boot=LoadedState(term=2, entries=log(*[1] * 9)))
     bench.receive(1, chunk(2, 5, 2, b"state"))
     assert bench.commit == 0
     assert (bench.machine.durable, bench.machine.log.last_index) == (0, 5)
@@ -38,7 +38,7 @@ def test_a_snapshot_moves_the_commit_index_only_when_it_is_installed() -> None:
 
 
 def test_a_snapshot_that_the_log_agrees_with_cuts_nothing_and_vouches_for_nothing_behind_it() -> None:
-    bench = Bench(boot=Boot(term=2, entries=log(*[1] * 9)))
+    bench = Bench(boot=LoadedState(term=2, entries=log(*[1] * 9)))
     bench.receive(1, chunk(2, 5, 1, b"state"))
     assert bench.terms == [1] * 9
     assert (bench.commit, bench.last_reply().matched) == (5, 5)
@@ -54,7 +54,7 @@ def test_a_stale_snapshot_does_not_move_the_state_back() -> None:
 
 
 def test_pieces_may_come_twice_late_and_in_any_order_and_a_bad_whole_is_dropped() -> None:
-    bench = Bench(boot=Boot(term=1))
+    bench = Bench(boot=LoadedState(term=1))
     body = bytes(range(200))
     pieces = [chunk(1, 5, 1, body, at, 50) for at in (0, 50, 100, 150)]
     bench.receive(1, pieces[1], pieces[0], pieces[0], pieces[2], pieces[1])
@@ -69,7 +69,7 @@ def test_pieces_may_come_twice_late_and_in_any_order_and_a_bad_whole_is_dropped(
 
 
 def test_another_snapshot_starts_its_own_pieces() -> None:
-    bench = Bench(boot=Boot(term=1))
+    bench = Bench(boot=LoadedState(term=1))
     first, second = bytes(range(100)), bytes(range(100, 200))
     bench.receive(1, chunk(1, 5, 1, first, 0, 50), chunk(1, 6, 1, second, 0, 50), chunk(1, 6, 1, second, 50))
     bench.write()
@@ -78,7 +78,7 @@ def test_another_snapshot_starts_its_own_pieces() -> None:
 
 def test_another_leader_goes_on_with_the_pieces_of_the_last_one() -> None:
     """RF9."""
-    bench = Bench(boot=Boot(term=1))
+    bench = Bench(boot=LoadedState(term=1))
     body = bytes(range(100))
     bench.receive(1, chunk(1, 5, 1, body, 0, 50))
     bench.receive(2, chunk(2, 5, 1, body, 0, 0))
@@ -92,7 +92,7 @@ def test_another_leader_goes_on_with_the_pieces_of_the_last_one() -> None:
 def leader_with_snapshot(size: int) -> Bench:
     """A leader whose log starts behind a snapshot of 8, and a peer 1 that needs it."""
     snapshot = SnapshotData(8, 1, b"s" * size)
-    bench = Bench(boot=Boot(term=1, snapshot=snapshot), chunk_bytes=100)
+    bench = Bench(boot=LoadedState(term=1, snapshot=snapshot), chunk_bytes=100)
     term = bench.lead()
     bench.write()
     bench.sent.clear()

@@ -12,8 +12,8 @@ from flyq.model.errors import CorruptState, FlyqError, ForeignFolder, InvalidReq
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import (
     AppendGroup,
-    Boot,
     InstallSnapshot,
+    LoadedState,
     NoteCommit,
     SaveSnapshot,
     SetMarker,
@@ -32,7 +32,7 @@ def new(fs: SimFileSystem, cluster: str = "c", node: int = 1) -> MemberStore:
     return MemberStore(fs, FOLDER, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
 
 
-def opened(fs: SimFileSystem) -> tuple[MemberStore, Boot]:
+def opened(fs: SimFileSystem) -> tuple[MemberStore, LoadedState]:
     store = new(fs)
     return store, store.load_member()
 
@@ -76,7 +76,7 @@ def filled(steps: int = len(HISTORY)) -> SimFileSystem:
     return fs
 
 
-def image(boot: Boot) -> tuple[object, ...]:
+def image(boot: LoadedState) -> tuple[object, ...]:
     return (boot.term, boot.vote, boot.snapshot, boot.entries)
 
 
@@ -84,7 +84,7 @@ def image(boot: Boot) -> tuple[object, ...]:
 
 
 def test_a_new_member_is_full_and_empty() -> None:
-    assert opened(initialised())[1] == Boot()
+    assert opened(initialised())[1] == LoadedState()
 
 
 def test_cluster_init_is_done_once() -> None:
@@ -105,7 +105,7 @@ def test_cluster_init_can_be_repeated_after_a_kill_at_any_step() -> None:
         fs.crash_at(None)
         if not fs.exists(f"{FOLDER}/marker"):
             new(fs).initialise()
-        assert opened(fs)[1] == Boot()
+        assert opened(fs)[1] == LoadedState()
 
 
 @pytest.mark.parametrize("power", [True, False])
@@ -309,8 +309,8 @@ def test_a_bad_snapshot_beside_a_good_one_replaces_nothing() -> None:
 def test_an_empty_folder_is_a_node_that_must_rejoin() -> None:
     fs = SimFileSystem()
     fs.make_dirs("/data")
-    assert opened(fs)[1] == Boot(full=False)
-    assert opened(fs)[1] == Boot(full=False), "until the marker is written"
+    assert opened(fs)[1] == LoadedState(full=False)
+    assert opened(fs)[1] == LoadedState(full=False), "until the marker is written"
 
 
 @pytest.mark.parametrize("also", [[], ["journal"], ["journal", "term"], ["journal", "term", "snapshot", "hints"]])

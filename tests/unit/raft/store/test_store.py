@@ -11,7 +11,7 @@ from flyq.host.filesystem import DiskUsage
 from flyq.model.errors import CorruptState, FlyqError, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
 from flyq.model.limits import GIB
 from flyq.raft.journal_format import GROUP_SIZE, KIND_COMMAND, Entry
-from flyq.raft.machine_types import AppendGroup, Boot
+from flyq.raft.machine_types import AppendGroup, LoadedState
 from flyq.raft.store.store import StandaloneStore
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
@@ -20,7 +20,7 @@ FOLDER = "/data/raft"
 
 def opened(
     fs: SimFileSystem, *, create: bool = True, cluster: str = "c", node: int = 0
-) -> tuple[StandaloneStore, Boot]:
+) -> tuple[StandaloneStore, LoadedState]:
     store = StandaloneStore(fs, FOLDER, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
     return store, store.load(create=create)
 
@@ -38,7 +38,7 @@ def body(index: int) -> bytes:
     return b"\n".join(command(i) for i in range(1, index + 1))
 
 
-def state(loaded: Boot) -> list[bytes]:
+def state(loaded: LoadedState) -> list[bytes]:
     found = loaded.snapshot.body.split(b"\n") if loaded.snapshot else []
     return found + [entry.command for entry in loaded.entries]
 
@@ -352,7 +352,7 @@ class Story:
         store.execute(append(first, first + count - 1))
         self.acked = store.journal.end_index
 
-    def check(self, loaded: Boot) -> None:
+    def check(self, loaded: LoadedState) -> None:
         """No acknowledged command lost, none twice, the state a prefix of what was proposed."""
         found = state(loaded)
         assert found == commands(len(found))

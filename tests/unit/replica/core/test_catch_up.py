@@ -280,5 +280,5 @@ async def test_the_setting_reaches_the_replicas(tmp_path: Path) -> None:
         peer=PeerSection(catch_up_bytes_per_second=RATE),
     )
     async with Broker(config) as broker:
-        shell = broker.core._partitions.shell
-        assert shell is not None and shell.shared.limits.catch_up_bytes_per_second == RATE
+        driver = broker.core._partitions.driver
+        assert driver is not None and driver.shared.limits.catch_up_bytes_per_second == RATE

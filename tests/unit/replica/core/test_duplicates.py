@@ -20,11 +20,11 @@ from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
 from flyq.replica.core.leader import FULL_SECONDS
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.partition import Partition
 from tests.unit.replica.conftest import Bench
 
-Result = Answer | asyncio.Future[Answer]
+Result = WriteOutcome | asyncio.Future[WriteOutcome]
 Places = tuple[int, int, tuple[int, ...]]
 
 
@@ -45,7 +45,7 @@ def produce(partition: Partition, *batches: bytearray, acks: int = -1) -> Result
 
 
 async def outcome(result: Result) -> Places:
-    answer = result if isinstance(result, Answer) else await result
+    answer = result if isinstance(result, WriteOutcome) else await result
     return answer.base_offset, answer.next_offset, answer.offsets
 
 
@@ -77,7 +77,7 @@ async def test_a_duplicate_is_acknowledged_like_the_original(bench: Bench) -> No
     pending = [original, later, duplicate]
     assert all(isinstance(one, asyncio.Future) and not one.done() for one in pending)
     partition.replica.leader.produce_queue.reached(2, 2)
-    bench.shell.act()
+    bench.driver.act()
     assert isinstance(duplicate, asyncio.Future) and isinstance(later, asyncio.Future)
     assert (duplicate.done(), later.done()) == (True, False)
     bench.flusher.release()
@@ -159,7 +159,7 @@ async def test_queued_appends_are_judged_in_their_turn(bench: Bench) -> None:
     gate = threading.Event()
     partition.log.roll = lambda: gate.wait(5)  # type: ignore[method-assign, assignment, return-value]
     partition.replica.roll()
-    bench.shell.act()
+    bench.driver.act()
     await asyncio.sleep(0)
     waiting = [produce(partition, numbered(1)), produce(partition, numbered(1)), produce(partition, numbered(2)),
                produce(partition, numbered(9))]  # fmt: skip

@@ -386,17 +386,17 @@ def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> N
     assert len(bench.acks()) == 1
 
 
-@pytest.mark.parametrize("kept_by_fleet", [True, False])
-def test_a_push_that_comes_while_a_new_log_is_marked_unflushed_is_judged_right_after(kept_by_fleet: bool) -> None:
+@pytest.mark.parametrize("kept_by_engine", [True, False])
+def test_a_push_that_comes_while_a_new_log_is_marked_unflushed_is_judged_right_after(kept_by_engine: bool) -> None:
     """Found by a benchmark: the first records of a new topic with flush.policy=os waited for half a second."""
     bench = Bench(2, "os")
     engine = ReplicationEngine(bench.shared, bench.now)
     frame = PeerFrame(1, 1, 1, 0, (PartitionPush(*TP, 1, 0, -1, -1, 0, 0, 0, 0, 0),))
-    if kept_by_fleet:
+    if kept_by_engine:
         engine.received(frame, bench.now)
     replica = engine.add(bench.log, bench.state, 2, bench.now)
     assert isinstance(replica.store.busy, MarkUnflushed)
-    if not kept_by_fleet:
+    if not kept_by_engine:
         engine.received(frame, bench.now)
     assert not bench.acks()
     engine.step_done(TP, replica.store.busy, None, bench.now)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.replica.core.tail import Piece, Tail, Tails
+from flyq.replica.core.tail import BatchRange, Tail, Tails
 
 
 def filled(tails: Tails, sizes: list[int]) -> tuple[Tail, bytes]:
@@ -39,7 +39,7 @@ def test_it_gives_what_was_appended(sizes: list[int], most: int, data: st.DataOb
 def test_followers_that_are_equally_far_get_the_same_buffer() -> None:
     tail, _ = filled(Tails(), [5, 5, 5])
     first = tail.read(5, 100)
-    assert first == Piece(b"\x01" * 5 + b"\x02" * 5, 5, 15)
+    assert first == BatchRange(b"\x01" * 5 + b"\x02" * 5, 5, 15)
     assert tail.read(5, 100) is first
     tail.drop_below(15)
     assert tail.read(5, 100) is None and len(tail) == 0

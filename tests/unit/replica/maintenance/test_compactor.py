@@ -20,7 +20,7 @@ from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
-from flyq.replica.core.outputs import Answer
+from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
@@ -90,7 +90,7 @@ class Broker:
 async def append(partition: Partition, key: bytes, value: bytes | None) -> int:
     batch = encode_batch([1_700_000_000_000], [key], [value])
     result = partition.produce(memoryview(batch), check_produced(batch), -1, -1)
-    answer = result if isinstance(result, Answer) else await result
+    answer = result if isinstance(result, WriteOutcome) else await result
     return answer.base_offset
 
 

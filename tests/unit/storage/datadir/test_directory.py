@@ -16,18 +16,18 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.storage.datadir.directory import (
-    FOLDER_META,
+    DIRECTORY_META,
     FORMAT_VERSION,
     DirectoryMeta,
-    check_folder_meta,
-    discard_folders,
+    check_directory_meta,
+    discard_directories,
     holds_records,
-    lock_data_folder,
-    partition_folders,
+    lock_data_directory,
+    partition_directories,
     purge_removed,
-    read_folder_meta,
-    set_folder_aside,
-    write_folder_meta,
+    read_directory_meta,
+    set_directory_aside,
+    write_directory_meta,
 )
 from flyq.storage.files.checked_file import write_checked
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
@@ -41,72 +41,72 @@ def fs() -> SimFileSystem:
 
 
 def test_a_new_folder_is_new_and_then_ours(fs: SimFileSystem) -> None:
-    assert read_folder_meta(fs, "/d") is None
-    assert not check_folder_meta(fs, "/d", "c1", 1)
-    write_folder_meta(fs, "/d", "c1", 1)
+    assert read_directory_meta(fs, "/d") is None
+    assert not check_directory_meta(fs, "/d", "c1", 1)
+    write_directory_meta(fs, "/d", "c1", 1)
     fs.crash("lose")
-    assert read_folder_meta(fs, "/d") == DirectoryMeta(FORMAT_VERSION, "c1", 1)
-    assert check_folder_meta(fs, "/d", "c1", 1)
+    assert read_directory_meta(fs, "/d") == DirectoryMeta(FORMAT_VERSION, "c1", 1)
+    assert check_directory_meta(fs, "/d", "c1", 1)
 
 
 @pytest.mark.parametrize(("cluster", "broker"), [("c2", 1), ("c1", 2)])
 def test_a_folder_of_another_cluster_or_broker_is_refused(fs: SimFileSystem, cluster: str, broker: int) -> None:
-    write_folder_meta(fs, "/d", cluster, broker)
+    write_directory_meta(fs, "/d", cluster, broker)
     with pytest.raises(ForeignFolder, match=f"broker {broker} of cluster {cluster}"):
-        check_folder_meta(fs, "/d", "c1", 1)
+        check_directory_meta(fs, "/d", "c1", 1)
 
 
 def test_a_newer_format_is_refused_in_plain_words(fs: SimFileSystem) -> None:
     newer = {"format_version": FORMAT_VERSION + 1, "cluster_id": "c1", "broker_id": 1, "something": "new"}
-    write_checked(fs, f"/d/{FOLDER_META}", b"FQDF", newer)
+    write_checked(fs, f"/d/{DIRECTORY_META}", b"FQDF", newer)
     with pytest.raises(CorruptState, match=r"newer FlyQ.*run the newer version"):
-        check_folder_meta(fs, "/d", "c1", 1)
+        check_directory_meta(fs, "/d", "c1", 1)
 
 
 @pytest.mark.parametrize("content", [None, [], {"format_version": 1}, {"format_version": "x", "cluster_id": 3}])
 def test_content_of_another_shape_is_damage(fs: SimFileSystem, content: object) -> None:
-    write_checked(fs, f"/d/{FOLDER_META}", b"FQDF", content)
+    write_checked(fs, f"/d/{DIRECTORY_META}", b"FQDF", content)
     with pytest.raises(CorruptState, match=r"flyq\.meta is invalid.*restore"):
-        read_folder_meta(fs, "/d")
+        read_directory_meta(fs, "/d")
 
 
 def test_damage_and_a_failing_disk_are_told_apart(fs: SimFileSystem) -> None:
-    write_folder_meta(fs, "/d", "c1", 1)
-    fs.fail("read", path=FOLDER_META)
+    write_directory_meta(fs, "/d", "c1", 1)
+    fs.fail("read", path=DIRECTORY_META)
     with pytest.raises(StorageFailed, match="check the disk"):
-        read_folder_meta(fs, "/d")
-    fs.flip_bit(f"/d/{FOLDER_META}")
+        read_directory_meta(fs, "/d")
+    fs.flip_bit(f"/d/{DIRECTORY_META}")
     with pytest.raises(CorruptState, match=r"flyq\.meta.*restore"):
-        read_folder_meta(fs, "/d")
+        read_directory_meta(fs, "/d")
 
 
 def test_partitions_without_a_folder_meta_are_damage(fs: SimFileSystem) -> None:
     fs.make_dirs("/d/orders-0")
-    assert not check_folder_meta(fs, "/d", "c1", 1)  # just a name
+    assert not check_directory_meta(fs, "/d", "c1", 1)  # just a name
     fs.open_append("/d/orders-0/partition.meta")
     with pytest.raises(CorruptState, match=r"orders-0.*no flyq\.meta"):
-        check_folder_meta(fs, "/d", "c1", 1)
+        check_directory_meta(fs, "/d", "c1", 1)
 
 
 def test_locking_makes_the_folder_and_names_what_stands_in_the_way(fs: SimFileSystem) -> None:
-    lock = lock_data_folder(fs, "/new/deep")
+    lock = lock_data_directory(fs, "/new/deep")
     with pytest.raises(DataFolderLocked):
-        lock_data_folder(fs, "/new/deep")
+        lock_data_directory(fs, "/new/deep")
     lock.release()
     for error, expected in ((errno.EACCES, ReadOnlyFolder), (errno.ENOSPC, StorageFull), (errno.EIO, StorageFailed)):
         fs.fail("mkdir", error=error)
         with pytest.raises(expected, match="/other"):
-            lock_data_folder(fs, "/other")
+            lock_data_directory(fs, "/other")
     fs.read_only = True
     with pytest.raises(ReadOnlyFolder, match="/d cannot be written"):
-        lock_data_folder(fs, "/d")
+        lock_data_directory(fs, "/d")
 
 
 def test_only_partition_folders_are_looked_at(fs: SimFileSystem) -> None:
     for name in ("orders-0", "a.b_c-12", "lost+found", "raft", "set-aside", "orders-0.7.removed", "orders", "x-"):
         fs.make_dirs(f"/d/{name}")
     fs.open_append("/d/file-3")
-    assert partition_folders(fs, "/d") == ["a.b_c-12", "orders-0"]
+    assert partition_directories(fs, "/d") == ["a.b_c-12", "orders-0"]
 
 
 def test_half_deleted_folders_are_purged_and_nothing_else(fs: SimFileSystem) -> None:
@@ -130,9 +130,9 @@ def test_a_discarded_folder_is_there_whole_or_never_found_again(fs: SimFileSyste
             twin.sync_all("/d")
             twin.crash_at(step)
             with contextlib.suppress(SimulatedCrash):
-                discard_folders(twin, "/d", [("orders-0", 7)])
+                discard_directories(twin, "/d", [("orders-0", 7)])
             twin.crash()
-            if partition_folders(twin, "/d"):
+            if partition_directories(twin, "/d"):
                 assert twin.list_dir("/d/orders-0") == ["a.log", "b"]
                 continue
             purge_removed(twin, "/d")
@@ -154,6 +154,6 @@ def test_folders_are_set_aside_under_free_names(fs: SimFileSystem) -> None:
         fs.open_append("/d/orders-0/file").append([b"%d" % number])
         fs.open_append("/d/orders-0/file").sync()
         fs.sync_dir("/d/orders-0")
-        assert set_folder_aside(fs, "/d", "orders-0") == f"/d/set-aside/orders-0.{number}"
+        assert set_directory_aside(fs, "/d", "orders-0") == f"/d/set-aside/orders-0.{number}"
         fs.crash("lose")
     assert fs.all_files() == {"/d/set-aside/orders-0.1/file": b"1", "/d/set-aside/orders-0.2/file": b"2"}

@@ -21,7 +21,7 @@ def test_identity_comes_back(tmp_path: Any) -> None:
     write_identity(FS, str(tmp_path), IDENTITY)
     assert read_identity(FS, str(tmp_path)) == IDENTITY
     check_identity(FS, str(tmp_path), IDENTITY)
-    assert IDENTITY.folder_name == "orders-0" and str(IDENTITY.partition_id) == "7/0"
+    assert IDENTITY.directory_name == "orders-0" and str(IDENTITY.partition_id) == "7/0"
 
 
 @pytest.mark.parametrize(

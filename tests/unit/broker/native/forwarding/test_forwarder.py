@@ -292,13 +292,13 @@ async def test_sizes_that_disagree_go_nowhere(cluster: Cluster) -> None:
 async def test_too_many_who_wait_are_told_to_come_back(cluster: Cluster) -> None:
     forwarding = cluster.pipelines[1].forwarding
     assert isinstance(forwarding, Forwarding)
-    forwarding._under_way = MOST_FORWARDS
+    forwarding._in_flight = MOST_FORWARDS
     with pytest.raises(BrokerBusy):
         await cluster.produce(1)
-    forwarding._under_way = 0
+    forwarding._in_flight = 0
     await cluster.produce(1)
     await turns()
-    assert forwarding._under_way == 0
+    assert forwarding._in_flight == 0
 
 
 async def test_the_receiving_side_is_bounded_and_gives_its_room_back(cluster: Cluster) -> None:
