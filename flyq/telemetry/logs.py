@@ -76,8 +76,3 @@ def setup_logging(level: str = "info", form: str = "text", stream: TextIO | None
     root.setLevel(number)
     root.propagate = False
     return handler
-
-
-def log_event(logger: logging.Logger, level: int, message: str, **fields: Any) -> None:
-    if logger.isEnabledFor(level):
-        logger.log(level, "%s", message, extra={"fields": fields})

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from flyq.telemetry.logs import MAX_LINE, escape, log_event, setup_logging
+from flyq.telemetry.logs import MAX_LINE, escape, setup_logging
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +28,7 @@ def logged(form: str, level: str = "info") -> tuple[logging.Logger, io.StringIO]
 
 def test_text_has_one_line_per_event_with_fields() -> None:
     logger, stream = logged("text")
-    log_event(logger, logging.WARNING, "closed", peer="1.2.3.4:5", bytes=7)
+    logger.warning("closed", extra={"fields": {"peer": "1.2.3.4:5", "bytes": 7}})
     line = stream.getvalue()
     assert line.endswith("WARNING flyq.test closed peer='1.2.3.4:5' bytes=7\n")
     assert line.count("\n") == 1
@@ -49,7 +49,7 @@ def test_json_is_an_object_with_exception_and_fields() -> None:
         raise ValueError("x")
     except ValueError:
         logger.exception("failed")
-    log_event(logger, logging.INFO, "done", topic="t")
+    logger.info("done", extra={"fields": {"topic": "t"}})
     first, second = map(json.loads, stream.getvalue().splitlines())
     assert first["level"] == "error" and "ValueError: x" in first["exception"]
     assert (second["message"], second["topic"]) == ("done", "t")
@@ -58,7 +58,6 @@ def test_json_is_an_object_with_exception_and_fields() -> None:
 def test_levels_and_lengths() -> None:
     logger, stream = logged("text", "warning")
     logger.info("no")
-    log_event(logger, logging.INFO, "no")
     assert stream.getvalue() == ""
     assert len(escape("x" * 100_000)) < MAX_LINE + 100
     for wrong in (("loud", "text"), ("info", "xml")):
