@@ -8,11 +8,12 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.chaos.field import Field, NoEffect, log_tail
+from tests.chaos.field import Field, NoEffect
 from tests.chaos.nemesis import Step
 from tests.support.cluster import Node
 
@@ -106,13 +107,15 @@ async def _starts(field: Field, node: Node) -> None:
     if node.running:
         node.wanted = True
         return
-    told = log_tail(node)
-    if "CorruptState" not in told and "damaged" not in told and "missing" not in told:
+    told = node.log.read_text().splitlines()[-1]  # earlier lines may be from an earlier failed start
+    if not re.match(r"flyq: error: .*/data/\S+ .*(damaged|missing|is too short)", told):
         field.violation(f"{node!r} refused to start without saying what is damaged: {told}")
     field.say(f"{node!r} refused: {told}")
     if "manifest.rebuild" in told:
         (node.data / "manifest.rebuild").touch()
     else:
+        if "/data/raft away" not in told:
+            field.violation(f"{node!r} refused to start without saying how to repair it: {told}")
         shutil.rmtree(node.data / "raft")
     make_durable(node.data)
     await node.launch()
