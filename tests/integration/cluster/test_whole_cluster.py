@@ -17,7 +17,7 @@ async def get(node: Node, path: str) -> Any:
 async def test_a_broker_that_does_not_exist_is_not_merely_unreachable(cluster: ProcessCluster) -> None:
     """A retriable 503 would let scripts wait for it for ever."""
     status, body = await cluster.nodes[1].get("/v1/compaction?broker=9", timeout=10)
-    assert (status, json.loads(body)["error"]["message"]) == (404, "there is no broker 9; there are 1, 2, 3")
+    assert (status, json.loads(body)["error"]["message"]) == (404, "there is no broker 9; known brokers: 1, 2, 3")
     status, body = await cluster.nodes[1].get("/v1/groups/no%FFbody", timeout=10)
     assert (status, json.loads(body)["error"]["message"].split(":")[0]) == (404, "there is no group no\\xffbody")
 
