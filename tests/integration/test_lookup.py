@@ -238,7 +238,7 @@ async def test_bad_requests(broker: Broker, client: Client) -> None:
         _ = [r async for r in client.lookup("t", "key", b"x" * 40_000)]
     with pytest.raises(UnknownPartition):
         _ = [r async for r in client.lookup("t", "key", "1", start={3: 0})]
-    with pytest.raises(UsageError, match="not -1 for 0"):
+    with pytest.raises(UsageError, match="got -1 for 0"):
         _ = [r async for r in client.lookup("t", "key", "1", start={0: -1})]
     with pytest.raises(InvalidConfig, match="is not a field"):
         await client.admin.alter_topics({"t": {"set": {"index.secondary": "keys"}}})
