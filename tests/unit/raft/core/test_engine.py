@@ -83,18 +83,19 @@ def test_nothing_pickles_listens_dials_or_opens(monkeypatch: pytest.MonkeyPatch)
     def door(what: str) -> Callable[..., Any]:
         return lambda *args, **kwargs: pytest.fail(f"the library used {what}")
 
-    monkeypatch.setattr(socket, "socket", door("a socket"))
-    monkeypatch.setattr(socket, "getaddrinfo", door("DNS"))
-    monkeypatch.setattr(threading.Thread, "start", door("a thread"))
-    monkeypatch.setattr(os, "pipe", door("a pipe"))
-    monkeypatch.setattr(os, "fork", door("fork"))
-    monkeypatch.setattr("builtins.open", door("a file"))
-    node = leading()
-    for ticket in range(10):
-        node.propose(ticket, KIND_COMMAND, b"\x80\x04\x95garbage.", 10**18)
-    for _ in range(10):
-        node.tick()
-        finish(node)
+    with monkeypatch.context() as patch:  # undone before pytest reports the result, which may open files
+        patch.setattr(socket, "socket", door("a socket"))
+        patch.setattr(socket, "getaddrinfo", door("DNS"))
+        patch.setattr(threading.Thread, "start", door("a thread"))
+        patch.setattr(os, "pipe", door("a pipe"))
+        patch.setattr(os, "fork", door("fork"))
+        patch.setattr("builtins.open", door("a file"))
+        node = leading()
+        for ticket in range(10):
+            node.propose(ticket, KIND_COMMAND, b"\x80\x04\x95garbage.", 10**18)
+        for _ in range(10):
+            node.tick()
+            finish(node)
     assert node.machine.commit == 11
 
 
