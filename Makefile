@@ -1,19 +1,20 @@
-# FlyQ. `make demo` and `make test` set everything up on a machine that has only Python 3.11 or newer.
-#   make demo             the standard library through three brokers that are killed, and back, compared file by file
-#   make test             all tests                      ARGS="-k words" to choose
-#   make lint             ruff, format, mypy --strict, layers
-#   make sim              logs, consensus, replication and groups on simulated disks and networks   SEEDS=200 SEED= STEPS=1500
-#   make sim-mutants      rules switched off one by one; each must be noticed
-#   make planted          the broker broken on purpose, in copies; simulations must find each   MINUTES=10 SEED=
-#   make fuzz             coverage-guided fuzzing of the parsers with Atheris   SECONDS=60, or INPUTS=10000000 of each
-#   make chaos            three real brokers under load and seeded faults, all history judged   MINUTES=10 SEED=
-#   make powercut         the whole cluster loses its power, again and again   CUTS=50
-#   make corrupt          damaged files on one broker of three, again and again   ROUNDS=50
-#   make bench            figures of FlyQ and of other systems, one node and three, into bench/results/latest.json and docs/
-#   make bench-compare    the same benchmarks on two versions, in turns   BASE=commit HEAD=commit RUNS=10 ARGS="-k fetch"
-#   make failover         how long nothing is acknowledged when a leader goes away   RUNS=200
-#   make soak             an hour at half of full load: does anything grow, is every record there once?   MINUTES=60
-#   make clean            remove what the above have made
+# Every target sets up .venv itself and needs only Python 3.11 or newer.
+#   make demo             send the standard library through three brokers, kill leaders, compare every file
+#   make test             tests of every area, about five minutes                ARGS="-k words"
+#   make test-slow        all other tests
+#   make lint             ruff, mypy and the import contracts
+#   make sim              simulate storage, Raft, replication and groups         SEEDS=200 SEED= STEPS=1500
+#   make sim-mutants      disable one rule at a time; a simulation must detect it
+#   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
+#   make fuzz             fuzz the parsers with Atheris                          SECONDS=60 or INPUTS=n
+#   make chaos            inject faults into three brokers under load            MINUTES=10 SEED=
+#   make powercut         cut the whole cluster's power repeatedly               CUTS=50
+#   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
+#   make bench            compare FlyQ with other systems and update docs/benchmarks
+#   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
+#   make failover         measure failover time                                  RUNS=200
+#   make soak             check for leaks and lost records under sustained load  MINUTES=60
+#   make clean            remove .venv, caches and build output
 
 SHELL := /bin/sh
 VENV := .venv
@@ -37,14 +38,17 @@ ROUNDS ?= 50
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test lint sim sim-mutants planted fuzz chaos powercut corrupt bench bench-compare failover soak clean
+.PHONY: demo test test-slow lint sim sim-mutants planted fuzz chaos powercut corrupt bench bench-compare failover soak clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
 	$(PY) -m flyq.cli.demo
 
 test: $(VENV)/.installed-test
-	$(PY) -m tests.run_all $(ARGS)
+	$(PY) -m tests.run_all -m "not slow" $(ARGS)
+
+test-slow: $(VENV)/.installed-test
+	$(PY) -m tests.run_all -m slow $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest tests/architecture/test_lint.py tests/architecture/test_layers.py $(ARGS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import signal
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -29,6 +30,16 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     config.pluginmanager.register(Ahead(), "ahead")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark the tests listed in slow.txt, before `-m` selects by marker."""
+    rules = [line for line in Path(__file__).with_name("slow.txt").read_text().splitlines() if line[:1] not in "#"]
+    for item in items:
+        matching = [rule for rule in rules if item.nodeid.startswith(f"tests/{rule.lstrip('!')}")]
+        if item.get_closest_marker("privileged") or (matching and not matching[-1].startswith("!")):
+            item.add_marker("slow")
 
 
 def pytest_collection_finish() -> None:
