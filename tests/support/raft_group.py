@@ -35,17 +35,24 @@ assert 2 * SKIP_SECONDS + TICK_SECONDS < LATE_SECONDS
 
 
 class HurriedClock(SystemClock):
-    """The machine's clock, set forward bit by bit where the nodes have nothing to do but wait for each other."""
+    """A clock that can run ahead while the nodes only wait, and that hides the stalls of a busy machine."""
 
     def __init__(self) -> None:
         self._skipped = 0.0
+        self._last_read = super().monotonic()
+        self._lock = threading.Lock()
 
     def monotonic(self) -> float:
-        return super().monotonic() + self._skipped
+        with self._lock:
+            now = super().monotonic()
+            self._skipped -= max(0.0, now - self._last_read - 2 * TICK_SECONDS)
+            self._last_read = now
+            return now + self._skipped
 
     def leap(self, seconds: float, nodes: Sequence[ClusterNode]) -> None:
         """So much time is over. For these nodes it is no stall: they had nothing to do in it."""
-        self._skipped += seconds
+        with self._lock:
+            self._skipped += seconds
         for node in nodes:
             node.driver._due += seconds
             node.driver.wake()
@@ -63,7 +70,8 @@ class HurriedClock(SystemClock):
         self._timer = asyncio.get_running_loop().call_later(TICK_SECONDS, self._skip)
 
     def _skip(self) -> None:
-        self._skipped += SKIP_SECONDS
+        with self._lock:
+            self._skipped += SKIP_SECONDS
         self._next_skip()
 
 
