@@ -42,6 +42,11 @@ class LoopDisk:
     def mount(self) -> None:
         """As a power-on does. On a new loop device: another program's mount namespace may hold the last one."""
         try:
+            if _run("losetup", "--associated", str(self.image)):
+                # The old device writes its cached blocks when it is released, which would corrupt a shared image.
+                copy = self.image.with_suffix(".new")
+                _run("cp", "--sparse=always", str(self.image), str(copy))
+                copy.replace(self.image)
             device = _run("losetup", "--find", "--show", str(self.image)).strip()
             try:
                 _run("mount", device, str(self.folder))
