@@ -29,10 +29,13 @@ _TOLD = frozenset(
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """uvloop's when it is installed (extra `fast`), else asyncio's."""
+    """Use uvloop 0.24 or newer if it is installed (extra `fast`), otherwise asyncio."""
     try:
         import uvloop
     except ImportError:
+        return asyncio.new_event_loop
+    # Older versions can close a connecting socket twice, and with it a log file that has reused the descriptor.
+    if tuple(map(int, uvloop.__version__.split(".")[:2])) < (0, 24):  # type: ignore[attr-defined, unused-ignore]
         return asyncio.new_event_loop
     return uvloop.new_event_loop
 

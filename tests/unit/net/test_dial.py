@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import gc
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -116,3 +117,22 @@ async def test_a_client_skips_an_address_that_accepts_but_does_not_respond(
             abandoned.setblocking(False)
             while await asyncio.get_running_loop().sock_recv(abandoned, 4096):  # ends when the client has closed it
                 pass
+
+
+async def test_aborting_at_once_does_not_close_the_descriptor_twice() -> None:
+    """Brokers probe their peers this way. uvloop before 0.24 closed whatever had reused the descriptor."""
+
+    class Probe(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.abort()
+
+        def connection_lost(self, exc):
+            asyncio.get_running_loop().call_soon(lambda: reopened.set_result(socket.socket()))
+
+    reopened = asyncio.get_running_loop().create_future()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        await dial(Probe, *server.getsockname(), timeout=60)
+        with await reopened as other:
+            await asyncio.sleep(0)
+            gc.collect()
+            assert other.getsockname()[1] == 0
