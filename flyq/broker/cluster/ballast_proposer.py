@@ -15,6 +15,7 @@ from flyq.metadata.commands.commands import (
     FenceBroker,
     RegisterBroker,
     Resign,
+    SetFeatureLevel,
     UncleanRecover,
     UnfenceBroker,
     decode_command,
@@ -32,6 +33,7 @@ _GOES_ON = (
     FenceBroker,
     RegisterBroker,
     Resign,
+    SetFeatureLevel,  # Deleting a topic may raise the level first.
     UncleanRecover,
     UnfenceBroker,
 )

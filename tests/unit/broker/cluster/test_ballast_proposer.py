@@ -7,7 +7,15 @@ from typing import Any, cast
 import pytest
 
 from flyq.broker.cluster.ballast_proposer import BallastProposer
-from flyq.metadata.commands.commands import CreateTopic, DeleteTopic, FenceBroker, LedPartition, Resign, encode_command
+from flyq.metadata.commands.commands import (
+    CreateTopic,
+    DeleteTopic,
+    FenceBroker,
+    LedPartition,
+    Resign,
+    SetFeatureLevel,
+    encode_command,
+)
 from flyq.model.errors import StorageFull
 from flyq.raft.interfaces import Applied, Consensus
 
@@ -35,7 +43,7 @@ def proposer(node: FullDisk) -> BallastProposer:
     return BallastProposer(cast(Consensus, node), node.make_room)
 
 
-GOES_ON = [FenceBroker(1, 5), DeleteTopic(3), Resign(1, [LedPartition(3, 0, 1)])]
+GOES_ON = [FenceBroker(1, 5), DeleteTopic(3), SetFeatureLevel(4), Resign(1, [LedPartition(3, 0, 1)])]
 GROWS: list[Any] = [CreateTopic("t", 1, 1, {}, 0)]
 
 
