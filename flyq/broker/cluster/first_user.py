@@ -13,9 +13,10 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
-from flyq.metadata.commands.security_commands import SECURITY_LEVEL, Scram, SwitchSecurity
+from flyq.metadata.commands.security_commands import Scram, SwitchSecurity
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, OutcomeUnknown
+from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.limits import KIB
 from flyq.model.text import decode_text
 from flyq.security.authn.verifier import read_verifier

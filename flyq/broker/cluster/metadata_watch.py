@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol, TypeAlias
 
-from flyq.broker.cluster.registrar import LEVEL
 from flyq.metadata.image.delta import Delta, delta_between
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.model.errors import FlyqError
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.raft.interfaces import Consensus, NodeMustEnd
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.version import __version__
@@ -110,8 +110,8 @@ class MetadataWatch:
 
 def check_level(image: MetadataImage) -> None:
     """M9. Raises `NodeMustEnd`."""
-    if image.feature_level > LEVEL:
+    if image.feature_level > HIGHEST_LEVEL:
         raise NodeMustEnd(
             f"the cluster is at feature level {image.feature_level}, but FlyQ {__version__} supports levels up to "
-            f"{LEVEL}: upgrade this broker; no later metadata was applied"
+            f"{HIGHEST_LEVEL}: upgrade this broker; no later metadata was applied"
         )

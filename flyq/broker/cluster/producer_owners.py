@@ -12,11 +12,9 @@ from hashlib import blake2b
 
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
+from flyq.model.feature_levels import OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.records.header import BatchHeader
-
-OWNERS_LEVEL = 3
-"""The feature level from which on ids have owners (M9): an older broker can neither make nor raise them."""
 
 _NUMBERS = 2**PRODUCER_NUMBER_BITS
 _TAG_BYTES = 3

@@ -9,10 +9,10 @@ from functools import partial
 
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import BrokerEndpoint, encode_command
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, MetadataConflict, OutcomeUnknown, StorageFull
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.raft.interfaces import Applied
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.storage.datadir.incarnation import IncarnationTracker
@@ -22,8 +22,6 @@ _log = logging.getLogger("flyq.broker")
 
 WAIT_SECONDS = 0.2
 """Between two looks at metadata that does not change."""
-LEVEL = START_OFFSETS_LEVEL
-"""Highest feature level that this version knows (M9)."""
 
 
 class BrokerRegistrar:
@@ -62,7 +60,7 @@ class BrokerRegistrar:
             lossy=life.lossy.partitions,
             damaged={*report.damaged, *report.missing, *life.damaged.partitions},
             rack=rack,
-            level=LEVEL,
+            level=HIGHEST_LEVEL,
         )
         registration.raised(life.incarnation, life.nonce, life.tried)
         self.reason = "waiting for the controller's confirmation"

@@ -15,16 +15,10 @@ from flyq.broker.services.proposer import Proposer
 from flyq.groups.commits import Done
 from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, CreateOffsetsTopic
-from flyq.metadata.image.group_image import (
-    NO_OFFSETS,
-    START_OFFSETS_LEVEL,
-    GroupsImage,
-    OffsetEntry,
-    OffsetsPartition,
-    PartitionKey,
-)
+from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest

@@ -11,7 +11,7 @@ import contextlib
 from collections import deque
 from typing import cast
 
-from flyq.broker.cluster.producer_owners import OWNERS_LEVEL, id_for, number_of
+from flyq.broker.cluster.producer_owners import id_for, number_of
 from flyq.broker.services.context import ClusterContext
 from flyq.metadata.commands.commands import (
     AllocateProducerIds,
@@ -22,6 +22,7 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, OutcomeUnknown
+from flyq.model.feature_levels import OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_ID_BLOCK
 from flyq.model.messages.producer import NO_ID, InitProducerIdRequest, InitProducerIdResponse
 from flyq.model.request import Reply, ServiceRequest

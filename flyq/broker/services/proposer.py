@@ -16,10 +16,10 @@ from flyq.metadata.commands.commands import (
     encode_command,
 )
 from flyq.metadata.controller.controller import handle
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image.replay import replay_all
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, StorageFull
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 
 _PROPOSALS_AT_ONCE = 64
 """Proposals of one handler under way: enough to share each fsync, few enough to leave room for others."""

@@ -14,9 +14,6 @@ from flyq.metadata.commands.field_types import MAX_ID, TimeMs
 from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_USER_NAME
 from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, Operation, ResourceKind
 
-SECURITY_LEVEL = 2
-"""The feature level of these commands."""
-
 Ascii: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
 UserName: TypeAlias = Annotated[str, Meta(max_length=4 * MAX_USER_NAME)]
 Sha256: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]

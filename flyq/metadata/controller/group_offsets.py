@@ -15,7 +15,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import coordinated, groups_of
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     OK_CODE,
@@ -30,6 +30,7 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.names import group_text

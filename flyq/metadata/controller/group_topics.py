@@ -9,10 +9,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL, GroupState, OffsetEntry
+from flyq.metadata.image.group_image import GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record
 from flyq.model.errors import GroupFull, InvalidRequest
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import START_MEMBER
 
 MAX_START_OFFSETS = 100_000

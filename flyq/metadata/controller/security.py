@@ -14,7 +14,6 @@ import msgspec
 
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.commands.security_commands import (
-    SECURITY_LEVEL,
     AclEntry,
     AlterAcls,
     AlterQuota,
@@ -31,6 +30,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import SecurityChanged
 from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
+from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
 from flyq.model.security import (
     ANONYMOUS,

@@ -17,8 +17,6 @@ from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
-START_OFFSETS_LEVEL = 4
-"""The feature level from which groups get start offsets for new partitions and remember deleted topics."""
 
 DELETED_TOPIC_COST = 320
 """Bytes counted for a deleted topic's name: no more than the one offset that it replaces."""

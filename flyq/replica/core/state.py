@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 
 from flyq.metadata.image.image import MetadataImage
+from flyq.model.feature_levels import EVICTION_LEVEL
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.links import Link
 from flyq.replica.core.outputs import Outbox
 from flyq.replica.core.tail import Tails
-from flyq.storage.producers.evictions import EVICTION_LEVEL
 
 
 class Limits(msgspec.Struct, frozen=True):

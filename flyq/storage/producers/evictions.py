@@ -13,8 +13,6 @@ from collections import OrderedDict
 
 from flyq.model.limits import MAX_EVICTED_PAGES, PRODUCER_EXPIRY_MS, PRODUCER_NUMBER_BITS
 
-EVICTION_LEVEL = 4
-"""Feature level that all brokers must support before a leader evicts: an older replica would not record the ids."""
 FIRST_PAGE_ROW = 2**63
 PAGE_IDS = 512
 _PAGE_BYTES = PAGE_IDS // 8

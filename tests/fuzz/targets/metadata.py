@@ -11,6 +11,7 @@ from flyq.metadata.commands import security_commands as security
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
+from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.security import Operation, ResourceKind
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
 from tests.fuzz.examples import example
@@ -97,7 +98,7 @@ def _commands() -> list[bytes]:
 
 
 _FULL = _machine()
-_READY = _FULL.image.with_feature_level(50, security.SECURITY_LEVEL)
+_READY = _FULL.image.with_feature_level(50, SECURITY_LEVEL)
 
 
 def _command(data: bytes) -> None:

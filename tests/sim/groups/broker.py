@@ -13,9 +13,9 @@ from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBro
 from flyq.metadata.commands.group_commands import Commit
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.image.delta import GroupsDelta, delta_between, groups_delta
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, OutcomeUnknown
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages.group import GroupHeartbeatRequest
 from flyq.replica.core.lease import BEAT_SECONDS, Lease

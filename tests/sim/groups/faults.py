@@ -5,7 +5,8 @@ from __future__ import annotations
 from flyq.client.group.member import State
 from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic, SetFeatureLevel
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets, SetGroup
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL, GroupState
+from flyq.metadata.image.group_image import GroupState
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from tests.sim.groups.broker import UP, Broker
 from tests.sim.groups.consumer import Consumer, Stranger
 from tests.sim.groups.oracle import require

@@ -12,17 +12,11 @@ from typing import TYPE_CHECKING, Any
 from flyq.client.group.member import State
 from flyq.metadata.commands import group_commands as g
 from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic
-from flyq.metadata.image.group_image import (
-    START_OFFSETS_LEVEL,
-    GroupsImage,
-    GroupState,
-    OffsetEntry,
-    OffsetsPartition,
-    whole_cost,
-)
+from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition, whole_cost
 from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot.snapshot import encode_image
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from tests.sim.groups.broker import TOMBSTONE_MS
 
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.broker.cluster.registrar import LEVEL
 from flyq.metadata.image.delta import delta_between
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.core.engine import ReplicationEngine
@@ -110,7 +110,7 @@ class Node:
         world.oracle.recovered(self, report.logs)
         damaged = {*report.damaged, *report.missing, *life.damaged.partitions}
         self.offline = damaged
-        self.registration = Registration(self.id, {}, lossy=life.lossy.partitions, damaged=damaged, level=LEVEL)
+        self.registration = Registration(self.id, {}, lossy=life.lossy.partitions, damaged=damaged, level=HIGHEST_LEVEL)
         self.registration.raised(life.incarnation, life.nonce, life.tried)
         self.lease = Lease(life.incarnation)
         world.after(0.001, self.apply_next, self.life)

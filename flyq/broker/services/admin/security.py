@@ -18,7 +18,6 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import Command, SetFeatureLevel
 from flyq.metadata.commands.security_commands import (
-    SECURITY_LEVEL,
     AclEntry,
     AlterAcls,
     AlterQuota,
@@ -33,6 +32,7 @@ from flyq.metadata.commands.security_commands import (
 )
 from flyq.metadata.controller.security import super_users
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
+from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.messages import security as s
 from flyq.model.messages.core import error_fields
 from flyq.model.nearest import did_you_mean

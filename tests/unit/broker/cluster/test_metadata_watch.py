@@ -8,7 +8,6 @@ from typing import Any, cast
 import pytest
 
 from flyq.broker.cluster.metadata_watch import MetadataWatch
-from flyq.broker.cluster.registrar import LEVEL
 from flyq.metadata.commands.commands import (
     BrokerEndpoint,
     Command,
@@ -21,6 +20,7 @@ from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.raft.interfaces import Consensus, NodeMustEnd
 from flyq.storage.datadir.incarnation import IncarnationTracker
 
@@ -135,10 +135,11 @@ def test_an_unknown_level_ends_the_node_before_anybody_acts_on_it() -> None:
         one.commit(register(1, 1))
     world.watch.started()
     world.watch.follow(world)
-    other.machine.image = other.machine.image.with_feature_level(2, LEVEL + 1)
+    other.machine.image = other.machine.image.with_feature_level(2, HIGHEST_LEVEL + 1)
     other.index = 2
     with pytest.raises(
-        NodeMustEnd, match=rf"feature level {LEVEL + 1}, but FlyQ .* supports levels up to {LEVEL}: upgrade"
+        NodeMustEnd,
+        match=rf"feature level {HIGHEST_LEVEL + 1}, but FlyQ .* supports levels up to {HIGHEST_LEVEL}: upgrade",
     ):
         world.install(other)
     assert world.told == []

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.cluster.producer_owners import OWNERS_LEVEL, check_owner, id_for, number_of
+from flyq.broker.cluster.producer_owners import check_owner, id_for, number_of
 from flyq.broker.services.producer_ids import InitProducerIdHandler
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
-from flyq.metadata.commands.security_commands import SECURITY_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FencedProducer, InvalidRequest
+from flyq.model.feature_levels import OWNERS_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.security import SecurityView

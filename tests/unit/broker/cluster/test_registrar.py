@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.cluster import registrar as joining_module
-from flyq.broker.cluster.registrar import LEVEL, BrokerRegistrar
+from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker, decode_command, encode_command
 from flyq.metadata.machine import MetadataMachine
@@ -21,6 +21,7 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.raft.interfaces import Applied
 from flyq.replica.liveness import registration
@@ -147,9 +148,11 @@ async def test_what_no_patience_helps_is_raised(error: FlyqError) -> None:
 async def test_a_refusal_for_good_is_raised() -> None:
     """M9: a cluster at a level that this version does not speak."""
     world = World()
-    world.machine.image = world.machine.image.with_feature_level(1, LEVEL + 1)
+    world.machine.image = world.machine.image.with_feature_level(1, HIGHEST_LEVEL + 1)
     world.index = 1
-    with pytest.raises(FlyqError, match=f"supports feature level {LEVEL}, but the cluster is at level {LEVEL + 1}"):
+    with pytest.raises(
+        FlyqError, match=f"supports feature level {HIGHEST_LEVEL}, but the cluster is at level {HIGHEST_LEVEL + 1}"
+    ):
         await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
 
 

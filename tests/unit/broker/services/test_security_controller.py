@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from flyq.broker.services.admin.security import SecurityController, SecurityHandlers
-from flyq.metadata.commands.security_commands import SECURITY_LEVEL
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidName, InvalidRequest, UserExists
+from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.messages import security as s
 from flyq.model.security import Acl, Operation, ResourceKind, SecurityView, User
 from flyq.protocol import apis

@@ -10,9 +10,9 @@ from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTo
 from flyq.metadata.commands.group_commands import DeleteGroup, JoinGroup
 from flyq.metadata.controller import group_draft
 from flyq.metadata.controller.controller import handle
-from flyq.metadata.image.group_image import START_OFFSETS_LEVEL
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import GroupHasMembers, InvalidRequest, OffsetConflict
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import START_MEMBER
 from tests.unit.metadata.controller.test_groups import TOPIC, Cluster, G, register
 

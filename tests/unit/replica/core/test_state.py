@@ -2,8 +2,8 @@
 
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.machine import MetadataMachine
+from flyq.model.feature_levels import EVICTION_LEVEL
 from flyq.replica.core.state import ReplicationState
-from flyq.storage.producers.evictions import EVICTION_LEVEL
 
 
 def test_one_older_broker_prevents_producer_eviction() -> None:

@@ -1,0 +1,17 @@
+"""Feature levels (M9). Commands and formats of a level are written only once every broker supports it."""
+
+SECURITY_LEVEL = 2
+"""Users, ACLs and quotas."""
+OWNERS_LEVEL = 3
+"""Producer ids that belong to a user."""
+START_OFFSETS_LEVEL = 4
+"""Start offsets of consumer groups."""
+EVICTION_LEVEL = 4
+"""Eviction of idle producers. Every broker must support this level, but it need not be active."""
+KAFKA_LEVEL = 5
+"""Batches with magic 2, and the groups and offset commits of Kafka clients."""
+REASSIGNMENT_LEVEL = 5
+"""Partition reassignments, and brokers that do not vote."""
+
+HIGHEST_LEVEL = 5
+"""The highest level that this version supports."""
