@@ -34,6 +34,9 @@ FIRST ?= $(or $(SEED),$(RANDOM_SEED))
 CUTS ?= 50
 ROUNDS ?= 50
 
+# Installing also compiles the accelerator, where a C compiler exists.
+BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
+
 # The first interpreter that is new enough and can make virtual environments.
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
@@ -104,11 +107,11 @@ $(VENV)/bin/python:
 	echo "making $(VENV) with $$python"; \
 	"$$python" -m venv $(VENV)
 
-$(VENV)/.installed-demo: pyproject.toml | $(VENV)/bin/python
+$(VENV)/.installed-demo: $(BUILD_INPUTS) | $(VENV)/bin/python
 	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fast]'
 	@touch $@
 
-$(VENV)/.installed-test: pyproject.toml | $(VENV)/bin/python
+$(VENV)/.installed-test: $(BUILD_INPUTS) | $(VENV)/bin/python
 	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fast,dev]'
 	@touch $@ $(VENV)/.installed-demo
 
@@ -119,3 +122,4 @@ $(VENV)/.installed-fuzz: $(VENV)/.installed-test
 clean:
 	rm -rf $(VENV) dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache tests/fuzz/corpus
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+	find flyq -name '*.so' -delete

@@ -1,0 +1,27 @@
+"""Whether the optional compiled modules are in use.
+
+Each `_name.pyx` in the package replaces per-record loops of a Python module beside it, with the same results. They are
+built all together or not at all. `FLYQ_NO_EXTENSIONS=1` selects the Python implementations.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+
+
+def _unavailable() -> str | None:
+    if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
+        return "FLYQ_NO_EXTENSIONS is set"
+    try:
+        importlib.import_module("flyq.host._compiled")
+    except ModuleNotFoundError:
+        return "it was not built; install a C compiler and the Python headers, then reinstall FlyQ"
+    except ImportError as error:
+        return f"it cannot be loaded: {error}"
+    return None
+
+
+UNAVAILABLE = _unavailable()
+"""Why the accelerator is not in use, or None."""
+ENABLED = UNAVAILABLE is None

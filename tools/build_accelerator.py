@@ -1,0 +1,77 @@
+"""Compile the package's `.pyx` files.
+
+As a Hatch build hook, this falls back to a pure Python wheel if compilation fails. As a script, it builds in place and
+fails on errors; `--output DIR` writes the modules below DIR instead.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+ROOT = Path(__file__).resolve().parents[1]
+
+
+def compile_modules(work: Path) -> dict[Path, Path]:
+    """Build what is outdated in `work`. Returns each built file and its path relative to the project root."""
+    from Cython.Build import cythonize
+    from setuptools import Distribution, Extension
+
+    os.chdir(ROOT)  # relative paths keep the build directory out of the modules
+    flags = [] if os.name == "nt" or "CFLAGS" in os.environ else ["-O2", "-g0"]
+    sources = [
+        Extension(".".join(path.with_suffix("").parts), [str(path)], extra_compile_args=flags)
+        for path in sorted(Path("flyq").rglob("*.pyx"))
+    ]
+    modules = cythonize(sources, build_dir=str(work / "c"), language_level=3, quiet=True)
+    command = Distribution({"ext_modules": modules}).get_command_obj("build_ext")
+    command.build_lib, command.build_temp, command.parallel = str(work / "lib"), str(work / "temp"), os.cpu_count()
+    command.ensure_finalized()
+    command.run()
+    return {Path(path): Path(path).relative_to(work / "lib") for path in command.get_outputs()}
+
+
+def install(modules: dict[Path, Path], root: Path) -> None:
+    """Copy built modules below `root`."""
+    for built, relative in modules.items():
+        target = root / relative
+        target.parent.mkdir(parents=True, exist_ok=True)
+        # Overwriting a library in place would crash the processes that have loaded it.
+        os.replace(shutil.copy(built, f"{target}.new"), target)
+
+
+class AcceleratorHook(BuildHookInterface):
+    """Add the compiled modules to a wheel, or to the source tree for an editable install."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        from setuptools.errors import CCompilerError, ExecError, PlatformError
+
+        self._work = tempfile.TemporaryDirectory(prefix="flyq-build-")
+        if os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0"):
+            return
+        try:
+            modules = compile_modules(Path(self._work.name))
+        except (CCompilerError, ExecError, PlatformError, OSError) as error:
+            self.app.display_warning(f"building FlyQ without its accelerator: {error}")
+            return
+        if version == "editable":
+            install(modules, ROOT)
+        else:
+            build_data.update(pure_python=False, infer_tag=True)
+            build_data["force_include"].update({str(built): str(relative) for built, relative in modules.items()})
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._work.cleanup()
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--output", type=lambda text: Path(text).resolve(), metavar="DIR")
+    output = parser.parse_args().output
+    install(compile_modules(output / "build" if output else Path("build/accelerator")), output or ROOT)
