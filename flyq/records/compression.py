@@ -50,11 +50,11 @@ def is_known(number: int) -> bool:
     return number in _BY_NAME.values()
 
 
-def compress(number: int, body: bytes) -> bytes:
-    """The body as the codec stores it."""
+def compress(number: int, body: Buffer, *, fast: bool = False) -> bytes:
+    """The body as the codec stores it. `fast` selects the lowest compression level."""
     if number == NONE:
-        return body
-    return _SIZE.pack(len(body)) + bytes(_codec(number).compress(body))
+        return bytes(body)
+    return _SIZE.pack(len(body)) + bytes(load_codec(number, fast).compress(body))
 
 
 def plain_size(number: int, stored: Buffer) -> int:
@@ -75,7 +75,7 @@ def decompress(number: int, stored: Buffer) -> Buffer:
         return stored
     from cramjam import DecompressionError
 
-    codec = _codec(number)
+    codec = load_codec(number)
     size = plain_size(number, stored)
     target = bytearray(size)
     try:
@@ -88,12 +88,13 @@ def decompress(number: int, stored: Buffer) -> Buffer:
 
 
 @functools.cache
-def _codec(number: int) -> Codec:
+def load_codec(number: int, fast: bool = False) -> Codec:
+    """Raises `UnsupportedCodec`."""
     from cramjam import gzip, lz4, snappy, zstd  # 1.4 MiB, which a broker that looks into no record never needs
 
     codecs = {
-        "gzip": Codec(lambda data: gzip.compress(data, level=6), gzip.decompress_into),
-        "zstd": Codec(lambda data: zstd.compress(data, level=3), zstd.decompress_into),
+        "gzip": Codec(lambda data: gzip.compress(data, level=1 if fast else 6), gzip.decompress_into),
+        "zstd": Codec(lambda data: zstd.compress(data, level=1 if fast else 3), zstd.decompress_into),
         # cramjam's default lz4 level is high compression: 122 MB/s at 16 KiB, level 1 gives 583
         "lz4": Codec(lambda data: lz4.compress(data, level=1), lz4.decompress_into),
         "snappy": Codec(snappy.compress_raw, snappy.decompress_raw_into),

@@ -34,9 +34,12 @@ CRC_FROM = 21
 MAGIC = 3
 """FlyQ's columnar CBOR body."""
 MAGIC_KAFKA = 2
-"""Kafka's own body: reserved; the log stores it as it came."""
+"""Kafka's body, as written by Kafka clients."""
+ALL_FORMATS = (MAGIC_KAFKA, MAGIC)
 
 CODEC_MASK = 0x07
+KAFKA_CODECS = (0, 1, 4, 3, 2, 5, 6, 7)
+"""Maps codec numbers between the formats, in either direction: zstd and snappy are swapped."""
 TIMESTAMP_LOG_APPEND = 1 << 3
 TRANSACTIONAL = 1 << 4
 CONTROL = 1 << 5
@@ -79,8 +82,9 @@ class BatchHeader(NamedTuple):
 
     @property
     def codec(self) -> int:
-        """Compression codec, 0 = none."""
-        return self.attributes & CODEC_MASK
+        """The compression codec in FlyQ's numbering, whatever the format; 0 = none."""
+        number = self.attributes & CODEC_MASK
+        return KAFKA_CODECS[number] if self.magic == MAGIC_KAFKA else number
 
     @property
     def is_hole(self) -> bool:
@@ -117,6 +121,13 @@ def stamp(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch:
 def stamp_producer(batch: bytearray | memoryview, producer_id: int, epoch: int, base_sequence: int) -> None:
     """Write a producer's numbers (P1) into `batch`, which is one whole batch, and its checksum anew."""
     _PRODUCER.pack_into(batch, _PRODUCER_AT, producer_id, epoch, base_sequence)
+    batch[_CRC_AT:CRC_FROM] = crc32c(memoryview(batch)[CRC_FROM:]).to_bytes(4, "big")
+
+
+def seal(batch: bytearray | memoryview, header: BatchHeader, codec: int) -> None:
+    """Write `header` into the start of one whole batch, with `codec` and the batch's actual length and CRC."""
+    attributes = header.attributes & ~CODEC_MASK | (KAFKA_CODECS[codec] if header.magic == MAGIC_KAFKA else codec)
+    HEADER.pack_into(batch, 0, header.base_offset, len(batch) - PREFIX_SIZE, *header[2:5], attributes, *header[6:])
     batch[_CRC_AT:CRC_FROM] = crc32c(memoryview(batch)[CRC_FROM:]).to_bytes(4, "big")
 
 

@@ -8,25 +8,37 @@ from itertools import repeat
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
+from flyq.records import kafka_body, kafka_compression
 from flyq.records.body import Columns, decode_body
 from flyq.records.compression import decompress
-from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, check_batch
+from flyq.records.header import ALL_FORMATS, HEADER_SIZE, MAGIC, BatchHeader, check_batch
 from flyq.records.message import StoredRecord
+
+
+def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
+    """Return the decompressed body of a checked batch. Raises `CorruptBatch` and `UnsupportedCodec`."""
+    stored = memoryview(batch)[HEADER_SIZE : header.size]
+    if header.magic == MAGIC:
+        return decompress(header.codec, stored)
+    return kafka_compression.decompress(header.codec, stored)
 
 
 def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
     """The columns of a checked batch. Raises `CorruptBatch` naming the offsets, also for a body that inflates too
     far or disagrees with its header."""
     where = {"offset": header.base_offset, "last_offset": header.last_offset}
-    if header.magic != MAGIC:
+    if header.magic not in ALL_FORMATS:
         raise CorruptBatch(f"batch at offset {header.base_offset} has unsupported body format {header.magic}", where)
     if header.record_count > MAX_RECORDS_PER_BATCH:
         raise CorruptBatch(
             f"a batch of {header.record_count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}", where
         )
     try:
-        body = decompress(header.codec, memoryview(batch)[HEADER_SIZE : header.size])
-        columns = decode_body(body, header.record_count)
+        body = plain_body(batch, header)
+        if header.magic == MAGIC:
+            columns = decode_body(body, header.record_count)
+        else:
+            columns = kafka_body.decode_body(body, header.record_count, header.last_offset_delta)
     except (CorruptBatch, UnsupportedCodec) as error:
         message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
         raise type(error)(message, where) from None

@@ -14,6 +14,7 @@ from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.fetch import FetchHandler
+from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.list_offsets import ListOffsetsHandler
 from flyq.broker.services.lookup import LookupHandler
 from flyq.broker.services.metadata import DescribeTopicsHandler, MetadataHandler
@@ -80,7 +81,7 @@ class ServiceOperation(NamedTuple):
 _DECLARED = (
     # Records
     ServiceOperation(
-        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs),
+        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs, KafkaLevel(d.cluster)),
         acl.per_partition(Operation.WRITE, m.ProduceResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(

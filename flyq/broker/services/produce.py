@@ -14,6 +14,7 @@ from typing import Any, TypeAlias, cast
 
 from flyq.broker.cluster.producer_owners import check_owner
 from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
+from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.partition_errors import explained, refusal
 from flyq.model.errors import (
     FencedLeaderEpoch,
@@ -30,7 +31,8 @@ from flyq.model.names import INTERNAL_PREFIX
 from flyq.model.request import Reply, ServiceRequest, StageTimer
 from flyq.model.topic_config import TopicConfig
 from flyq.net.eager_future import EagerFuture
-from flyq.records.validation import check_bodies, check_keys, check_produced
+from flyq.records.header import MAGIC_KAFKA
+from flyq.records.validation import check_bodies, check_keys, check_produced, lacks_max_timestamp, repair_timestamps
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import ValidatorChain, chain_of
 
@@ -42,7 +44,8 @@ class ProduceHandler:
     """A reply (None for acks=0) when everything is known at once, else a future of it. A request's bytes are in use
     until the last append is done: acks=0 ends with None then, and a reply that was due before says so (`settled`)."""
 
-    def __init__(self, context: LogContext) -> None:
+    def __init__(self, context: LogContext, kafka_level: KafkaLevel) -> None:
+        self._kafka_level = kafka_level
         self._context = context
         self._partitions = context.partitions
         self._metrics = context.metrics
@@ -61,11 +64,11 @@ class ProduceHandler:
             )
         who = request.peer.principal
         if len(partitions) == 1:
-            outcomes = [self._append(partitions[0], payload, acks, who)]
+            outcomes = [self._append(partitions[0], payload, acks, who, message.format)]
         else:
             outcomes, at = [], 0
             for partition in partitions:
-                outcomes.append(self._append(partition, payload[at : at + partition.size], acks, who))
+                outcomes.append(self._append(partition, payload[at : at + partition.size], acks, who, message.format))
                 at += partition.size
         pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         measured = self._measured(request, outcomes) if request.stages is not None else None
@@ -92,16 +95,22 @@ class ProduceHandler:
 
     # -- one partition ------------------------------------------------------------------------------------
 
-    def _append(self, wanted: ProducePartition, data: memoryview, acks: int, who: str) -> _PendingT | FlyqError:
+    def _append(
+        self, wanted: ProducePartition, data: memoryview, acks: int, who: str, magic: int
+    ) -> _PendingT | FlyqError:
         """Append, or say why not: one partition's error does not touch the others. `who`: a principal."""
         try:
             partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
             if partition.topic.startswith(INTERNAL_PREFIX):
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
-            batches = check_produced(data, config.max_message_bytes)
+            batches = check_produced(data, config.max_message_bytes, magic)
             check_owner(batches, who, self._context.image())
-            if _is_looked_into(config) or partition.id in self._turns:
+            if (
+                _is_looked_into(config)
+                or partition.id in self._turns
+                or (magic == MAGIC_KAFKA and (not self._kafka_level.is_active or _needs_repair(batches)))
+            ):
                 return self._append_checked(partition, data, batches, acks, wanted.leader_epoch)
             outcome = partition.produce(data, batches, acks, wanted.leader_epoch)
             self._count(partition, len(data), batches)
@@ -140,9 +149,11 @@ class ProduceHandler:
         turn = self._turns[partition.id] = loop.create_future()
         check: Callable[[], None] | None = None
         chain = chain_of(config.validators)
-        if _is_looked_into(config):
+        if _is_looked_into(config) or _needs_repair(batches):
+            now_ms = self._context.wall_ms()
 
             def check() -> None:
+                repair_timestamps(data, batches, now_ms)
                 if config.compacts:
                     check_keys(data, batches)
                 if chain is not None or config.validate_records == "full":
@@ -171,6 +182,8 @@ class ProduceHandler:
             try:
                 if check is not None:
                     await asyncio.get_running_loop().run_in_executor(workers, check)
+                if batches[0][1].magic == MAGIC_KAFKA:
+                    await self._kafka_level.activate()
             except RejectedByValidator as error:
                 self._count_refusal(partition, error)
                 raise
@@ -303,6 +316,10 @@ def _retrieve(future: asyncio.Future[Any]) -> None:
 def _is_looked_into(config: TopicConfig) -> bool:
     """Are batches decoded before they are appended?"""
     return bool(config.validators) or config.validate_records == "full" or config.compacts
+
+
+def _needs_repair(batches: Batches) -> bool:
+    return any(lacks_max_timestamp(header) for _, header in batches)
 
 
 def _check_records(

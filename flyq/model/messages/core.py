@@ -24,6 +24,8 @@ Millis = Annotated[int, Meta(ge=0, lt=2**31)]
 Name = Annotated[str, Meta(max_length=255)]
 Text = Annotated[str, Meta(max_length=4096)]
 Names = Annotated[list[Name], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
+Formats = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=16)]
+"""The batch formats (magic numbers) that a client reads. The leader converts batches of another format."""
 Typed = str
 """New names and settings as somebody typed them: who reads them refuses each by itself and says why. Here the frame
 bounds them."""
@@ -255,11 +257,13 @@ class ProducePartition(PartitionRef):
 
 
 class ProduceRequest(Message):
-    """acks: 0 = no answer at all, 1 = written by the leader, -1 = all in-sync replicas (L6)."""
+    """acks: 0 = no answer at all, 1 = written by the leader, -1 = all in-sync replicas (L6). `format` is the magic
+    number of every batch."""
 
     partitions: Annotated[list[ProducePartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     acks: Annotated[int, Meta(ge=-1, le=1)] = -1
     timeout_ms: Millis = 30_000
+    format: Annotated[int, Meta(ge=2, le=3)] = 3
 
 
 class ProduceResult(PartitionResult):
@@ -299,6 +303,7 @@ class FetchRequest(Message):
     min_bytes: Size = 1
     max_bytes: Size = 16 << 20
     backwards: bool = False
+    formats: Formats = (3,)
 
 
 class FetchResult(PartitionResult):

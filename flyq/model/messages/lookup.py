@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
-from flyq.model.messages.core import NO_EPOCH, Epoch, Message, Name, PartitionRef, PartitionResult
+from flyq.model.messages.core import NO_EPOCH, Epoch, Formats, Message, Name, PartitionRef, PartitionResult
 
 FROM_EDGE = -1
 """Begin at the log's start, or, newest first, at the high watermark."""
@@ -33,6 +33,7 @@ class LookupRequest(Message):
     newest_first: bool = False
     limit: Annotated[int, Meta(ge=1, le=MAX_LOOKUP_HITS)] = 100
     max_bytes: Annotated[int, Meta(ge=0, le=MAX_LOOKUP_BYTES)] = 1 << 20
+    formats: Formats = (3,)
 
 
 class LookupResult(PartitionResult):

@@ -108,7 +108,7 @@ def test_a_flip_of_three_to_two_in_magic_does_not_pass_as_records() -> None:
     from flyq.records.reader import decode_records
 
     batch = changed(small_batch(), ">b", 16, 2, seal=False)
-    with pytest.raises(CorruptBatch, match="body format 2"):
+    with pytest.raises(CorruptBatch, match="cannot be decoded: record 0"):
         decode_records(batch, check_batch(batch, 0, len(batch)))
 
 

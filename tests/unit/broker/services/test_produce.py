@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.produce import ProduceHandler
 from flyq.model.errors import InternalTopic, InvalidRequest, RejectedByValidator, RequestTimedOut, StorageFull
 from flyq.model.messages import core as m
@@ -26,7 +27,7 @@ def batch(*values: bytes, key: bytes | None = None) -> bytearray:
 
 @pytest.fixture
 def handler(world: Any) -> ProduceHandler:
-    return ProduceHandler(world.logs)
+    return ProduceHandler(world.logs, KafkaLevel(world.cluster))
 
 
 @pytest.fixture

@@ -1,0 +1,45 @@
+"""Activates the feature level for magic 2 batches, which older brokers would store but not compact or convert."""
+
+from __future__ import annotations
+
+import asyncio
+
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.proposer import Proposer
+from flyq.model.errors import FlyqError, NotAvailable
+from flyq.model.feature_levels import KAFKA_LEVEL
+
+_TIMEOUT_SECONDS = 10.0
+
+
+class KafkaLevel:
+    """Concurrent callers share one proposal."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._attempt: asyncio.Task[str] | None = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether magic 2 batches may be stored."""
+        return self._context.image().feature_level >= KAFKA_LEVEL
+
+    async def activate(self) -> None:
+        """Raise the cluster's feature level if necessary. Raises `NotAvailable`."""
+        if self.is_active:
+            return
+        if self._attempt is None or self._attempt.done():
+            self._attempt = asyncio.create_task(self._propose())
+        reason = await asyncio.shield(self._attempt)
+        if reason:
+            raise NotAvailable(f"records from Kafka clients need feature level {KAFKA_LEVEL}: {reason}")
+
+    async def _propose(self) -> str:
+        """Return why the level is not active, or an empty string."""
+        try:
+            deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
+            await Proposer(self._context).raise_level(KAFKA_LEVEL, deadline)
+        except FlyqError as error:
+            return error.message
+        older = sorted(number for number, broker in self._context.image().brokers.items() if broker.level < KAFKA_LEVEL)
+        return "" if self.is_active else f"upgrade these brokers first: {', '.join(map(str, older))}"

@@ -1,0 +1,145 @@
+"""The body of `magic = 2`: Kafka's records, one after another.
+
+A record is its length, an unused attributes byte, timestamp delta, offset delta, key, value, header count and the
+headers' names and values. Numbers are zigzag varints. A byte string follows its length, which is -1 for null.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Sequence
+from itertools import repeat
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch
+from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH
+from flyq.records.body import Columns
+from flyq.records.message import Headers
+
+
+def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
+    """Decode a plain body of `count` records. Raises `CorruptBatch`.
+
+    As in Kafka's Java client, invalid UTF-8 in a header name is replaced with U+FFFD.
+    """
+    data = bytes(body)
+    timestamps, offsets = array("q"), array("i")
+    keys: list[bytes | None] = []
+    values: list[bytes | None] = []
+    headers: list[Headers | None] = []
+    at, pairs, previous = 0, 0, -1
+    try:
+        for _ in range(count):
+            length, start = _read_varint(data, at)
+            timestamp, at = _read_varint(data, start + 1)
+            offset, at = _read_varint(data, at)
+            if not previous < offset <= last_offset_delta:
+                raise ValueError(f"offset delta {offset} is not in the range {previous + 1} to {last_offset_delta}")
+            key, at = _read_bytes(data, at)
+            value, at = _read_bytes(data, at)
+            own, at = _read_headers(data, at, MAX_HEADER_PAIRS_PER_BATCH - pairs)
+            if at - start != length:
+                raise ValueError(f"it declares {length} bytes, but has {at - start}")
+            pairs += len(own)
+            previous = offset
+            timestamps.append(timestamp)
+            offsets.append(offset)
+            keys.append(key)
+            values.append(value)
+            headers.append(own or None)
+    except IndexError:
+        raise CorruptBatch(f"record {len(values)} of {count} is truncated") from None
+    except ValueError as error:
+        raise CorruptBatch(f"record {len(values)} is not valid: {error}") from None
+    if at != len(data):
+        raise CorruptBatch(f"{len(data) - at} bytes follow the last record")
+    return Columns(
+        timestamps if any(timestamps) else None,
+        None if keys.count(None) == count else keys,
+        values,
+        headers if pairs else None,
+        None if count == last_offset_delta + 1 else offsets,
+    )
+
+
+def encode_body(columns: Columns) -> bytearray:
+    """Encode columns as a plain body."""
+    body = bytearray()
+    for timestamp, offset, key, value, headers in zip(
+        columns.timestamps or repeat(0),
+        columns.offsets or range(len(columns.values)),
+        columns.keys or repeat(None),
+        columns.values,
+        columns.headers or repeat(None),
+        strict=False,
+    ):
+        fields = [b"\0", _varint(timestamp), _varint(offset), _sized(key), _sized(value), _varint(len(headers or ()))]
+        for name, content in headers or ():
+            fields += (_sized(name.encode()), _sized(content))
+        body += _sized(b"".join(fields))
+    return body
+
+
+def select_records(body: Buffer, kept: Sequence[int]) -> bytearray:
+    """Copy the records at the increasing positions `kept` out of a valid plain body, byte for byte."""
+    selected, wanted, at = bytearray(), set(kept), 0
+    for number in range(kept[-1] + 1):
+        length, start = _read_varint(body, at)
+        if number in wanted:
+            selected += body[at : start + length]
+        at = start + length
+    return selected
+
+
+def _read_varint(data: Buffer, at: int) -> tuple[int, int]:
+    byte = data[at]
+    value, shift = byte & 0x7F, 7
+    while byte & 0x80:
+        at += 1
+        byte = data[at]
+        if shift == 63 and byte > 1:
+            raise ValueError("a varint exceeds 64 bits")
+        value |= (byte & 0x7F) << shift
+        shift += 7
+    return (value >> 1) ^ -(value & 1), at + 1
+
+
+def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
+    length, at = _read_varint(data, at)
+    if length == -1:
+        return None, at
+    if not 0 <= length <= len(data) - at:
+        raise ValueError(f"a field declares {length} bytes, and {len(data) - at} remain")
+    return data[at : at + length], at + length
+
+
+def _read_headers(data: bytes, at: int, limit: int) -> tuple[Headers, int]:
+    if not data[at]:
+        return (), at + 1
+    count, at = _read_varint(data, at)
+    if not 0 <= count <= limit:
+        raise ValueError(f"it declares {count} headers; a batch can have 0 to {MAX_HEADER_PAIRS_PER_BATCH} in total")
+    headers = []
+    for _ in range(count):
+        name, at = _read_bytes(data, at)
+        if name is None:
+            raise ValueError("a header name is null")
+        value, at = _read_bytes(data, at)
+        headers.append((name.decode(errors="replace"), value))
+    return tuple(headers), at
+
+
+def _varint(number: int) -> bytes:
+    value = (number << 1) ^ (number >> 63)
+    if value < 0x80:
+        return value.to_bytes()
+    encoded = bytearray()
+    while value >= 0x80:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
+
+
+def _sized(data: bytes | None) -> bytes:
+    return b"\x01" if data is None else _varint(len(data)) + data
