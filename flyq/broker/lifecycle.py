@@ -324,7 +324,8 @@ class BrokerCore:
             self._history.stop()
         clean = clean and self.failure is None
         async with contextlib.AsyncExitStack() as stack:
-            stack.callback(self._workers.shutdown, wait=False)
+            stack.push_async_callback(asyncio.to_thread, self._workers.shutdown)
+            stack.push_async_callback(asyncio.to_thread, self._security.isolation.join)
             stack.push_async_callback(self._close_logs, clean)
             stack.push_async_callback(self._security.stop)
             if self._control_plane is not None:

@@ -47,6 +47,10 @@ class FairThreads:
             work.future.cancel()
         self._pool.shutdown(wait=False, cancel_futures=True)
 
+    def join(self) -> None:
+        """After `close`, wait until the threads have exited."""
+        self._pool.shutdown()
+
     def _work(self) -> None:
         """A thread goes on as long as there is something that it may do: whoever waited because his owner had enough
         threads is taken by one of those."""

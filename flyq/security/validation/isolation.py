@@ -83,6 +83,10 @@ class Isolation:
             helper.end()
         self._threads.close()
 
+    def join(self) -> None:
+        """After `close`, wait for validations in progress, each of which has a time limit."""
+        self._threads.join()
+
     def _start(self) -> Helper:
         settings = self._settings
         limits = (str(settings.timeout_ms / 1000 + START_SECONDS), str(settings.memory))

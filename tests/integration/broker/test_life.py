@@ -183,6 +183,9 @@ async def test_nothing_is_left_behind(rig: Any) -> None:
     await rig.create("orders")
     await rig.produce("orders", b"x")
     await rig.http("/metrics")
+    core = rig.broker.core
+    for pool in (core._workers, core._security.isolation._threads.of("owner")):
+        pool.submit(threading.Event().wait, 0.3)  # still running when the broker stops
     await rig.stop()
     await asyncio.sleep(0)
     gc.collect()
