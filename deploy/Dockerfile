@@ -6,9 +6,11 @@
 # BASE is any image with Python 3.11 or newer and venv. Dependencies are pinned by hash in requirements.txt.
 # For an offline build, set WHEELS to a directory of packages in the build context. Populate it with
 # pip download --no-deps -d wheels -r deploy/requirements.txt, and again with -r deploy/requirements-build.txt.
-ARG BASE=python:3.12-slim
+ARG BASE=
+# The accelerator is compiled if this image has a C compiler. Its Python must be the same as in BASE.
+ARG BUILD_BASE=${BASE:-python:3.12}
 
-FROM ${BASE} AS build
+FROM ${BUILD_BASE} AS build
 ARG WHEELS=
 COPY . /build
 WORKDIR /build
@@ -20,7 +22,7 @@ RUN from=${WHEELS:+--no-index --find-links $WHEELS} \
     && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema]' \
     && /opt/flyq/bin/flyq --version
 
-FROM ${BASE}
+FROM ${BASE:-python:3.12-slim}
 COPY --from=build /opt/flyq /opt/flyq
 RUN mkdir -p /var/lib/flyq && chown 10001:10001 /var/lib/flyq
 ENV PATH=/opt/flyq/bin:$PATH PYTHONUNBUFFERED=1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -56,7 +57,7 @@ def installed(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_the_wheel_holds_the_package_and_nothing_else(dist: Path) -> None:
     [wheel] = dist.glob("*.whl")
-    assert wheel.name == f"flyq-{__version__}-py3-none-any.whl"
+    assert wheel.name.startswith(f"flyq-{__version__}-")
     names = set(zipfile.ZipFile(wheel).namelist())
     there = {str(p.relative_to(ROOT)) for p in (ROOT / "flyq").rglob("*") if p.suffix in (".py", ".typed")}
     there |= {str(p.relative_to(ROOT)) for p in (ROOT / "flyq/gateway/ui").rglob("*") if p.is_file()}
@@ -64,6 +65,32 @@ def test_the_wheel_holds_the_package_and_nothing_else(dist: Path) -> None:
     assert "flyq/py.typed" in names
     assert any(name.endswith("licenses/LICENSE") for name in names)
     assert {name.split("/")[0] for name in names} == {"flyq", f"flyq-{__version__}.dist-info"}
+
+
+def accelerator_state(python: str | Path, path: Path | str = "") -> str:
+    code = "import sys; sys.path.insert(0, sys.argv[1]); import flyq.sync, flyq.host.accelerator as a"
+    return run(python, "-c", f"{code}; print(a.UNAVAILABLE)", path).strip()
+
+
+def test_the_wheel_has_the_accelerator_where_a_compiler_exists(dist: Path, installed: Path, monkeypatch) -> None:
+    compiler = shutil.which(sysconfig.get_config_var("CC").split()[0])
+    if not (compiler and Path(sysconfig.get_path("include"), "Python.h").exists()):
+        pytest.skip("needs a C compiler and the Python headers")
+    [wheel] = dist.glob("*.whl")
+    assert not wheel.name.endswith("-any.whl")
+    compiled = {name.partition(".")[0] for name in zipfile.ZipFile(wheel).namelist() if name.endswith(".so")}
+    assert compiled == {str(path.relative_to(ROOT).with_suffix("")) for path in (ROOT / "flyq").rglob("*.pyx")}
+    assert accelerator_state(installed / "bin" / "python") == accelerator_state(sys.executable) == "None"
+    monkeypatch.setenv("FLYQ_NO_EXTENSIONS", "1")
+    assert accelerator_state(installed / "bin" / "python") == "FLYQ_NO_EXTENSIONS is set"
+
+
+def test_without_a_compiler_the_wheel_is_pure_python(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("CC", str(tmp_path / "missing"))
+    run(sys.executable, "-m", "build", "--no-isolation", "--wheel", "--outdir", tmp_path, ROOT)
+    shutil.unpack_archive(tmp_path / f"flyq-{__version__}-py3-none-any.whl", tmp_path, "zip")
+    assert not list(tmp_path.rglob("*.so"))
+    assert accelerator_state(sys.executable, tmp_path).startswith("it was not built")
 
 
 def test_the_source_distribution_can_be_tested(dist: Path) -> None:

@@ -31,7 +31,8 @@ Spawn = Callable[..., "subprocess.Popen[bytes]"]
 
 
 def environment(**more: str) -> dict[str, str]:
-    """Without the caller's FlyQ settings."""
+    """Without the caller's FlyQ settings, except the choice of accelerator."""
+    more = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **more}
     clean = {
         name: value for name, value in os.environ.items() if not name.startswith("FLYQ_") and name != "FORCE_COLOR"
     }

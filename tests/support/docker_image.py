@@ -50,8 +50,8 @@ class ImageParts:
             engine.docker("import", "-", BASE, stdin=packed.stdout)
         self._wheels.result()
         context = self._folder / "context"
-        shutil.copytree(ROOT / "flyq", context / "flyq", ignore=_NOT_SENT)
-        shutil.copytree(ROOT / "deploy", context / "deploy", ignore=_NOT_SENT)
+        for name in ("flyq", "deploy", "tools"):
+            shutil.copytree(ROOT / name, context / name, ignore=_NOT_SENT)
         shutil.copytree(WHEELS, context / "wheels")
         for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
             shutil.copy(ROOT / name, context)

@@ -9,7 +9,7 @@ from typing import NamedTuple, cast
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
 from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
-from flyq.host import process
+from flyq.host import accelerator, process
 from flyq.model.limits import MIB
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, ReasonInfo
 from flyq.model.request import Reply, ServiceRequest
@@ -84,6 +84,7 @@ class DescribeBrokerHandler:
                 loop_lag=latency(context.metrics.loop_lag),
                 certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
+                accelerator=accelerator.ENABLED,
             ),
             (metrics,) if metrics else (),
         )

@@ -97,6 +97,19 @@ def versions(facts: Facts) -> Iterator[Finding]:
             yield Finding(OK, codes.FEATURE_LEVEL, "feature level", f"{now}; all brokers support levels up to {most}")
 
 
+def accelerators(facts: Facts) -> Iterator[Finding]:
+    """Whether this installation and the brokers use the compiled modules."""
+    advice = "the pure Python implementation is slower; see the runbook"
+    if facts.accelerator_problem:
+        yield Finding(INFO, codes.ACCELERATOR, "accelerator", f"not in use here: {facts.accelerator_problem}", advice)
+    else:
+        yield Finding(OK, codes.ACCELERATOR, "accelerator", "in use here")
+    if without := [
+        str(number) for number, one in sorted(facts.brokers.items()) if one.about and not one.about.accelerator
+    ]:
+        yield Finding(INFO, codes.ACCELERATOR, "accelerator", f"not in use on broker {some(without)}", advice)
+
+
 def _by_broker(facts: Facts) -> dict[int, Probe]:
     return {one.broker_id: one for one in (*facts.bootstrap, *facts.advertised) if one.broker_id is not None}
 
@@ -189,7 +202,7 @@ def _certificates(what: str, broker: BrokerFacts, about: DescribeBrokerResponse,
         left = certificate.expires_ms - now_ms
         if left < CERTIFICATE_DAYS * DAY_MS:
             when = f"expires in {max(0, left) // DAY_MS} days" if left > 0 else "has expired"
-            advice = "renew the certificate and restart the brokers one at a time (docs/operations/deploy.md)"
+            advice = "run flyq admin certificates renew (docs/operations/deploy.md)"
             severity = WARNING if left > 0 else ERROR
             yield Finding(severity, codes.CERTIFICATE, what, f"its {certificate.use} certificate {when}", advice)
     if about.exposed:

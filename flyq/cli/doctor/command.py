@@ -27,6 +27,7 @@ CHECKS = (
     brokers.cluster_ids,
     brokers.advertised,
     brokers.versions,
+    brokers.accelerators,
     brokers.brokers,
     cluster.raft,
     cluster.partitions,

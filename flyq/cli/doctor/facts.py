@@ -11,6 +11,7 @@ import msgspec
 from flyq.cli.common.runtime import Target
 from flyq.cli.exporter.snapshot import ClusterPoller, Position, chosen
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
+from flyq.host import accelerator
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable
 from flyq.model.messages import broker as b
@@ -81,11 +82,12 @@ class Facts(msgspec.Struct):
     indexes: list[tuple[int, IndexInfo]] = []
     metrics: dict[int, str] = {}
     failed_checks: dict[str, str] = {}
+    accelerator_problem: str | None = None
 
 
 async def collect(target: Target, *, metrics: bool) -> Facts:
     """Ask everything. Raises `UsageError` for addresses that are none; what does not answer is a fact."""
-    facts = Facts(now_ms=SystemClock().wall_ms())
+    facts = Facts(now_ms=SystemClock().wall_ms(), accelerator_problem=accelerator.UNAVAILABLE)
     seconds = min(_PROBE_SECONDS, target.settings.timeout_ms / 1000)
     addresses = parse_bootstrap(target.settings.bootstrap_servers)
     tls = await asyncio.to_thread(target.tls)

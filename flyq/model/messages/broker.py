@@ -69,3 +69,4 @@ class DescribeBrokerResponse(Message):
     loop_lag: LatencyInfo = field(default_factory=LatencyInfo)
     certificates: list[CertificateInfo] = field(default_factory=list)
     reasons: list[ReasonInfo] = field(default_factory=list)
+    accelerator: bool = False

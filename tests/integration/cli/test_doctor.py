@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from flyq.host import accelerator
 from flyq.model.reasons import CODES
 from tests.support.admin_brokers import AdminBrokers
 from tests.support.closed_port import CLOSED_ADDRESS
@@ -100,14 +101,17 @@ def test_addresses_where_no_broker_is(flyq: Flyq, address: str) -> None:
 def test_nobody_is_there(flyq: Flyq, tmp_path: Path) -> None:
     bundle = tmp_path / "out.zip"
     rows = found_by(flyq, "-b", CLOSED_ADDRESS, "--bundle", bundle, codes=(5,))
-    assert [(row["severity"], row["code"]) for row in rows] == [("error", "bootstrap-unreachable")]
+    assert [(row["severity"], row["code"]) for row in rows] == [
+        ("error", "bootstrap-unreachable"),
+        ("ok" if accelerator.ENABLED else "info", "accelerator"),
+    ]
     assert "findings.json" in zipfile.ZipFile(bundle).namelist()
 
 
 def test_a_port_that_is_silent(flyq: Flyq) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as server:
         where = f"127.0.0.1:{server.getsockname()[1]}"
-        [row] = found_by(flyq, "-b", where, "--timeout", "300ms", codes=(5,))
+        row, _accelerator = found_by(flyq, "-b", where, "--timeout", "300ms", codes=(5,))
     assert "no response within 0.3 s" in row["seen"]
 
 

@@ -36,7 +36,7 @@ def about(**changes: Any) -> b.DescribeBrokerResponse:
         "broker_id": 1, "cluster_id": "c", "version": "0.1.0", "wall_ms": NOW, "filesystem": "ext4",
         "disk_free": 50 * GIB, "disk_total": 100 * GIB, "open_files": 50, "open_files_limit": 1000,
     }  # fmt: skip
-    return b.DescribeBrokerResponse(**{**fields, **changes})
+    return b.DescribeBrokerResponse(**{**fields, "accelerator": True, **changes})
 
 
 def told(broker: b.DescribeBrokerResponse | None = None, **changes: Any) -> Facts:
@@ -335,3 +335,12 @@ def test_a_bundle_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found["a"].endswith(b"at the bundle size limit\n")
     assert found["LEFT_OUT.txt"] == b"c\n"
     assert found["d"] == b"ok"
+
+
+def test_a_missing_accelerator_is_reported_but_is_no_problem():
+    facts = Facts(accelerator_problem="it was not built", brokers={2: BrokerFacts(about=about(accelerator=False))})
+    found = [finding for finding in findings(facts) if finding.code == "accelerator"]
+    assert [(finding.seen, finding.wrong) for finding in found] == [
+        ("not in use here: it was not built", False),
+        ("not in use on broker 2", False),
+    ]
