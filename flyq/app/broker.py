@@ -7,12 +7,11 @@ import logging
 from functools import partial
 from types import TracebackType
 
-import msgspec
-
 from flyq.app.config import BrokerConfig
 from flyq.app.config_values import is_loopback
+from flyq.app.password_reset import signing_key_file
 from flyq.app.peers import PeerCertificateCheck, PeerSetup, join, peer_setup
-from flyq.app.tls import ClientPortTls
+from flyq.app.tls import ClientPortTls, reload_certificates
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
@@ -82,11 +81,16 @@ class Broker:
         config = self._config
         reuse_freed_memory()
         setup = await asyncio.to_thread(peer_setup, config, self._fs, self._clock)
+        if setup is not None and setup.tls is not None:
+            await asyncio.to_thread(self._peer_check.attach, setup.tls)
         if problem := await asyncio.to_thread(self._peer_check.problem):
             _log.error("%s", problem)
         if config.listen.certificate:
             self._tls = await asyncio.to_thread(ClientPortTls, config.listen, self._fs, self._clock, self._peer_check)
-            self._watching = asyncio.create_task(self._tls.watch(), name="flyq-certificate")
+        if self._tls is not None or self._peer_check.paths:
+            self._watching = asyncio.create_task(
+                reload_certificates(self._peer_check, self._tls), name="flyq-certificate"
+            )
         cluster = None if setup is None else join(config, setup)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
         try:
@@ -161,11 +165,12 @@ class Broker:
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
             replication=Limits(catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second),
-            certificates=partial(_certificates, setup, self._peer_check, self._tls),
+            certificates=partial(_certificates, self._peer_check, self._tls),
             encrypted=setup is not None and setup.tls is not None,
             reachable=not is_loopback(config.listen.host),
             exposed=self._tls is None and not is_loopback(config.listen.host),
             peers_exposed=setup is not None and setup.tls is None and not is_loopback(config.peer.host),
+            key_file=signing_key_file(config),
             first_user=config.broker.first_user,
             principals=tuple(map(parse_rule, config.listen.principals)),
             session_ms=config.listen.session_ms,
@@ -204,14 +209,8 @@ class Broker:
         return "127.0.0.1" if host in _ANY_ADDRESS else host
 
 
-def _certificates(
-    setup: PeerSetup | None, peer: PeerCertificateCheck, tls: ClientPortTls | None
-) -> list[CertificateInfo]:
-    found = [
-        msgspec.structs.replace(info, problem=peer.problem()) if info.use == "peer" else info
-        for info in (setup.certificates if setup is not None else ())
-    ]
-    return found if tls is None else [*found, tls.describe()]
+def _certificates(peer: PeerCertificateCheck, tls: ClientPortTls | None) -> list[CertificateInfo]:
+    return peer.describe() if tls is None else [*peer.describe(), tls.describe()]
 
 
 def parse_advertised(text: str, port: int) -> tuple[str, int] | None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import datetime
 import logging
 import ssl
+import threading
 from collections.abc import Iterable
 from typing import NamedTuple
+
+import msgspec
 
 from flyq.app.config import BrokerConfig
 from flyq.broker.cluster.clustered import ClusterParts
@@ -36,7 +39,6 @@ class PeerSetup(NamedTuple):
     peers: dict[int, Address]
     raft_peers: dict[int, Address]
     tls: PeerTls | None
-    certificates: tuple[CertificateInfo, ...] = ()
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -60,12 +62,11 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
         peers={member.broker_id: Address(member.host, member.port) for member in others},
         raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in others},
         tls=_tls(config, identity, fs, clock) if peer.tls else None,
-        certificates=_certificates(config, fs) if peer.tls else (),
     )
 
 
 class PeerCertificateCheck:
-    """Checks that the peer TLS files now on disk would work after a restart. The methods block."""
+    """Checks the peer TLS files on disk, and reloads them if they have changed and are valid. The methods block."""
 
     def __init__(self, config: BrokerConfig, fs: FileSystem, clock: Clock) -> None:
         peer = config.peer
@@ -74,12 +75,38 @@ class PeerCertificateCheck:
         self._fs = fs
         self._clock = clock
         self._verified: tuple[bytes, ...] = ()
+        self._lock = threading.Lock()
+        self._in_use: PeerTls | None = None
+        self._certificates: tuple[CertificateInfo, ...] = ()
+
+    def attach(self, tls: PeerTls) -> None:
+        """Keep these contexts, which were just loaded from the files, up to date."""
+        self._in_use, self._certificates = tls, _certificates(self._config, self._fs)
+
+    def describe(self) -> list[CertificateInfo]:
+        """Reload, then return the certificates in use and any problem with the files."""
+        problem = self.problem()
+        return [
+            msgspec.structs.replace(info, problem=problem) if info.use == "peer" else info
+            for info in self._certificates
+        ]
 
     def check(self) -> None:
         """Raise `ConfigError` if the broker would not start, or other brokers would reject it."""
-        config, content = self._config, read_tls_files(self._fs, self.paths)
-        if content == self._verified:
-            return
+        with self._lock:
+            content = read_tls_files(self._fs, self.paths)
+            if content == self._verified:
+                return
+            tls = self._load()
+            if self._in_use is not None:
+                self._certificates = _certificates(self._config, self._fs)
+                self._in_use.server, self._in_use.client = tls.server, tls.client
+                if self._verified:
+                    _log.info("loaded the new peer certificate from %s", self._config.peer.certificate)
+            self._verified = content
+
+    def _load(self) -> PeerTls:
+        config = self._config
         tls = _tls(config, Identity(config.broker.cluster_id, config.broker.id), self._fs, self._clock)
         try:
             if len(config.cluster.members()) > 1:
@@ -90,7 +117,7 @@ class PeerCertificateCheck:
                 f"({getattr(error, 'verify_message', error)}); it must be signed by {config.peer.authority} "
                 "and allow both serverAuth and clientAuth"
             ) from None
-        self._verified = content
+        return tls
 
     def check_if_shared(self, certificate: bytes) -> None:
         """Call `check` if `certificate` is also the content of the peer certificate file."""
@@ -135,7 +162,7 @@ def _certificates(config: BrokerConfig, fs: FileSystem) -> tuple[CertificateInfo
 
     found = []
     for use, path in (("peer", config.peer.certificate), ("authority", config.peer.authority)):
-        subject, end = validity(fs.read_bytes(path, limit=MIB))
+        subject, end = validity(read_tls_files(fs, [path])[0])
         found.append(CertificateInfo(use, subject, round(end.timestamp() * 1000)))
     return tuple(found)
 

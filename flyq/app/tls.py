@@ -1,6 +1,6 @@
 """Load, reload and check the broker's TLS files.
 
-The listener certificate is reloaded when its files change; open connections keep the old one. Mismatched files,
+Certificates are reloaded when their files change; open connections keep the old one. Mismatched files,
 as seen during a replacement, are logged once and retried while the old certificate stays in use.
 """
 
@@ -69,12 +69,6 @@ class ClientPortTls:
         self.look()
         return msgspec.structs.replace(self._certificate, problem=self._problem)
 
-    async def watch(self) -> None:
-        """Look now and then, for ever."""
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            await asyncio.to_thread(self.look)
-
     def _load(self, certificate: bytes) -> tuple[PortTls, CertificateInfo]:
         from flyq.security.tls.certificates import validity
 
@@ -89,6 +83,19 @@ class ClientPortTls:
             load_port_tls(self._files, certificate),
             CertificateInfo("client", subject, round(end.timestamp() * 1000)),
         )
+
+
+async def reload_certificates(peer: PeerCertificateCheck, listener: ClientPortTls | None) -> None:
+    """Load changed TLS files until cancelled."""
+    reported = ""
+    while True:
+        await asyncio.sleep(LOOK_SECONDS)
+        problem = await asyncio.to_thread(peer.problem)
+        if problem and problem != reported:
+            _log.error("keeping the current peer certificate: %s", problem)
+        reported = problem
+        if listener is not None:
+            await asyncio.to_thread(listener.look)
 
 
 def check_tls_files(config: BrokerConfig, warn: Callable[[str], None]) -> None:

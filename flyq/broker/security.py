@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.password_reset import PasswordResets
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import Clock
@@ -60,6 +61,7 @@ class SecurityServices:
         self._facts: Callable[[], HealthFacts] = HealthFacts
         self._known: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
+        self._resets: asyncio.Task[None] | None = None
 
     def start(
         self, registry: ConnectionRegistry, control_plane: ControlPlane, facts: Callable[[], HealthFacts]
@@ -74,11 +76,16 @@ class SecurityServices:
         self._use(control_plane.machine.image)
         control_plane.tell(self._changed)
         self._look()
+        resets = PasswordResets(self._fs, self._clock, settings, control_plane, self.audit)
+        self._resets = asyncio.create_task(resets.run(), name="flyq-password-reset")
 
     async def stop(self) -> None:
         """Returns when all is written."""
         if self._timer is not None:
             self._timer.cancel()
+        if self._resets is not None:
+            self._resets.cancel()
+            await asyncio.wait([self._resets])
         audit, self._audit = self._audit, None
         await asyncio.to_thread(self.isolation.close)
         if audit is not None:

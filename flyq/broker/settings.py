@@ -49,3 +49,5 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     validation: ValidationSettings = NO_FILES
     metrics_by_topic: bool = False
     """Metrics tell topics instead of single partitions."""
+    key_file: str = ""
+    """The TLS key that signs password reset requests; empty without TLS."""

@@ -11,6 +11,7 @@ import mmap
 import os
 import shutil
 import struct
+import tempfile
 import uuid
 from collections.abc import Callable, Sequence
 
@@ -155,6 +156,28 @@ def write_private(path: str, data: bytes) -> None:
         file.write(data)
         file.flush()
         _flush(fd, os.fsync)
+
+
+def replace_as_owner(path: str, data: bytes, *, like: str, mode: int | None = None) -> None:
+    """Atomically write a file with the owner and, by default, the mode of `like`. Raises `OSError`.
+
+    A file that root writes this way stays readable for the broker's user.
+    """
+    model, directory = os.stat(like), os.path.dirname(path) or "."
+    fd, temporary = tempfile.mkstemp(dir=directory, prefix=f"{os.path.basename(path)}.", suffix=".tmp")
+    try:
+        with os.fdopen(fd, "wb") as file:
+            with contextlib.suppress(PermissionError):  # only root may change the owner
+                os.fchown(fd, model.st_uid, model.st_gid)
+            os.fchmod(fd, model.st_mode & 0o777 if mode is None else mode)
+            file.write(data)
+            file.flush()
+            _flush(fd, os.fsync)
+        os.replace(temporary, path)
+    except OSError:
+        os.unlink(temporary)
+        raise
+    OsFileSystem().sync_dir(directory)
 
 
 class OsFileSystem:

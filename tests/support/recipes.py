@@ -3,7 +3,7 @@
 from tests.support.commands import ROOT
 
 
-def recipe(heading: str) -> str:
-    """Return the first `sh` block after a heading of docs/operations/deploy.md."""
-    section = (ROOT / "docs/operations/deploy.md").read_text().split(f"# {heading}\n")[1]
+def recipe(heading: str, page: str = "deploy.md") -> str:
+    """Return the first `sh` block after a heading of a page in docs/operations."""
+    section = (ROOT / "docs/operations" / page).read_text().split(f"# {heading}\n")[1]
     return section.split("```sh\n")[1].split("```")[0]

@@ -19,6 +19,7 @@ NOUNS = {
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
     "audit": ("flyq.cli.admin.audit:audit", "List and verify the audit log."),
     "users": ("flyq.cli.admin.users:users", "Manage users."),
+    "certificates": ("flyq.cli.admin.certificates:certificates", "Issue and renew TLS certificates."),
     "tokens": ("flyq.cli.admin.tokens:tokens", "Manage API tokens."),
     "acls": ("flyq.cli.admin.acls:acls", "Manage access control lists (ACLs)."),
     "quotas": ("flyq.cli.admin.quotas:quotas", "Manage quotas for users and addresses."),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.app.config import load_config
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.input import open_input
 from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
@@ -123,6 +124,26 @@ def alter_user(
         lambda client: client.admin.alter_user(name, password, validate_only=dry_run),
         dry_run=dry_run,
     ).finish(form)
+
+
+@users.command("reset-password", epilog=EXIT_CODES)
+@click.argument("name", metavar="USER")
+@click.option("--broker-config", required=True, metavar="FILE", help="The flyq.toml of a broker on this machine.")
+@password_option
+@format_option
+def reset_password(name: str, broker_config: str, password_file: str | None, form: str) -> int:
+    """Reset a lost password without logging in.
+
+    Run this on the machine of a running broker, with access to its TLS key and data directory. The reset is
+    recorded in that broker's audit log.
+    """
+    from flyq.app import password_reset  # imports the broker, which the other commands do not need
+
+    config, _ = load_config(broker_config, os.environ, {})
+    run_async(password_reset.reset_password(config, name, new_password(password_file)))
+    results = Results()
+    results.add(name, "password reset")
+    return results.finish(form)
 
 
 @users.command("delete", epilog=EXIT_CODES)

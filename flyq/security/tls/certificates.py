@@ -1,4 +1,4 @@
-"""Create and check a cluster's CA and broker certificates (RF15). PEM bytes and times are arguments.
+"""Create and check a cluster's CA, broker and client certificates (RF15). PEM bytes and times are arguments.
 
 Import this module only when needed: `cryptography` takes 8 MiB, which a standalone broker can avoid.
 """
@@ -12,21 +12,27 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_NODE_ID
+from flyq.model.security import check_user_name
 from flyq.security.tls.identity import Identity, parse_identity
 
 AUTHORITY_DAYS = 20 * 365
 NODE_DAYS = 10 * 365
 """Brokers are few and their certificates are replaced by hand: an expiry that nobody expects stops the cluster."""
+CLIENT_DAYS = 365
 BACKDATED = datetime.timedelta(days=1)
 """A broker whose clock is behind accepts a new certificate."""
 
 _MALFORMED = (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
+_MAX_COMMON_NAME = 64  # RFC 5280
+_PEM = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 _CLUSTER_ID = re.compile(r"[A-Za-z0-9._~-]+")
 
 
@@ -41,7 +47,7 @@ def create_authority(cluster_id: str, now: datetime.datetime) -> KeyPair:
     """A new authority for one cluster. `now` is in UTC. Raises `ConfigError` for an id that no URI can hold."""
     _check_cluster_id(cluster_id)
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:64])])
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:_MAX_COMMON_NAME])])
     builder = _builder(name, name, key.public_key(), now, AUTHORITY_DAYS)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
@@ -49,33 +55,90 @@ def create_authority(cluster_id: str, now: datetime.datetime) -> KeyPair:
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
 
-def issue_node(authority: KeyPair, identity: Identity, now: datetime.datetime, hosts: Iterable[str] = ()) -> KeyPair:
-    """A new certificate for one broker, for both ends of a connection. `hosts`: names and addresses under which clients
-    reach it. `now` is in UTC. Raises `ConfigError` when the authority's PEM cannot be read or the identity cannot be
-    named."""
+def issue_node(
+    authority: KeyPair, identity: Identity, now: datetime.datetime, hosts: Iterable[str] = (), days: int = NODE_DAYS
+) -> KeyPair:
+    """Issue a broker's certificate, for both ends of a connection. Raises `ConfigError`.
+
+    `hosts` are the names and addresses under which clients reach the broker.
+    """
     _check_cluster_id(identity.cluster_id)
     if parse_identity(str(identity)) != identity:
         raise ConfigError(f"a node id must be from 0 to {MAX_NODE_ID}, not {identity.node_id}")
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(str(identity)), *map(_name, hosts)])
+    return _issue(authority, f"node-{identity.node_id}", now, days, usage, names)
+
+
+def issue_client(authority: KeyPair, user: str, now: datetime.datetime, days: int = CLIENT_DAYS) -> KeyPair:
+    """Issue a certificate with `user` as its common name. It cannot identify a broker. Raises `FlyqError`."""
+    if len(check_user_name(user)) > _MAX_COMMON_NAME:
+        raise ConfigError(f"a certificate can name a user of at most {_MAX_COMMON_NAME} characters")
+    return _issue(authority, user, now, days, x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]))
+
+
+def renew(
+    authority: KeyPair, content: bytes, now: datetime.datetime, hosts: Iterable[str] = (), days: int | None = None
+) -> bytes:
+    """Return a PEM file's content with its first certificate valid from `now`, by default for as long as before.
+
+    Key, subject and extensions stay, except that `hosts` are added. Raises `ConfigError`.
+    """
+    issuer, signer = _load_authority(authority)
+    block = _PEM.search(content)
+    if block is None:
+        raise ConfigError("the file contains no PEM certificate")
+    try:
+        old = x509.load_pem_x509_certificate(block[0])
+        extensions = list(old.extensions)
+    except _MALFORMED as error:
+        raise ConfigError(f"the certificate cannot be read: {error}") from error
+    try:
+        old.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        raise ConfigError("the certificate was not issued by this CA") from None
+    days = days or max(1, (old.not_valid_after_utc - old.not_valid_before_utc - BACKDATED).days)
+    builder = _builder(old.subject, issuer.subject, old.public_key(), now, days)
+    added = [_name(host) for host in hosts]
+    for extension in extensions:
+        value = extension.value
+        if isinstance(value, x509.SubjectAlternativeName):
+            value, added = x509.SubjectAlternativeName(dict.fromkeys([*value, *added])), []
+        builder = builder.add_extension(value, critical=extension.critical)
+    if added:
+        raise ConfigError("host names can be added only to a broker's certificate")
+    new = builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).rstrip()
+    return content[: block.start()] + new + content[block.end() :]
+
+
+def _load_authority(authority: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
         issuer = x509.load_pem_x509_certificate(authority.certificate)
         signer = serialization.load_pem_private_key(authority.key, None)
     except (ValueError, TypeError) as error:
         raise ConfigError(f"the CA certificate or key is not valid PEM: {error}") from error
-    if not isinstance(signer, ec.EllipticCurvePrivateKey) or signer.public_key() != issuer.public_key():
+    if not isinstance(signer, ec.EllipticCurvePrivateKey):
+        raise ConfigError("the CA key is not an elliptic curve key; issue certificates with the CA's own tools")
+    if signer.public_key() != issuer.public_key():
         raise ConfigError("the CA key does not match its certificate")
+    return issuer, signer
+
+
+def _issue(
+    authority: KeyPair, common_name: str, now: datetime.datetime, days: int, *extensions: x509.ExtensionType
+) -> KeyPair:
+    issuer, signer = _load_authority(authority)
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"node-{identity.node_id}")])
-    builder = _builder(name, issuer.subject, key.public_key(), now, NODE_DAYS)
-    extensions: list[tuple[x509.ExtensionType, bool]] = [
-        (x509.BasicConstraints(ca=False, path_length=None), True),
-        (_usage(signs_certificates=False), True),
-        (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), False),
-        (x509.SubjectAlternativeName([x509.UniformResourceIdentifier(str(identity)), *map(_name, hosts)]), False),
-        (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
-        (x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False),
-    ]
-    for extension, critical in extensions:
-        builder = builder.add_extension(extension, critical=critical)
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+    builder = _builder(name, issuer.subject, key.public_key(), now, days)
+    builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+    builder = builder.add_extension(_usage(signs_certificates=False), critical=True)
+    for extension in (
+        *extensions,
+        x509.SubjectKeyIdentifier.from_public_key(key.public_key()),
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
+    ):
+        builder = builder.add_extension(extension, critical=False)
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
@@ -140,7 +203,7 @@ def _check_cluster_id(cluster_id: str) -> None:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, public_key: ec.EllipticCurvePublicKey, now: datetime.datetime, days: int
+    subject: x509.Name, issuer: x509.Name, public_key: CertificatePublicKeyTypes, now: datetime.datetime, days: int
 ) -> x509.CertificateBuilder:
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(public_key)
     builder = builder.serial_number(x509.random_serial_number())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ssl
+from dataclasses import dataclass
 from typing import Any, NamedTuple, cast
 
 from flyq.host.filesystem import Buffer
@@ -19,9 +20,12 @@ class PeerTlsFiles(NamedTuple):
     key: str
 
 
-class PeerTls(NamedTuple):
-    """Contexts for connections that this broker accepts and opens. TLS 1.3 only; both ends show a certificate that
-    the cluster's authority signed, else the handshake fails before a byte of the peer is read."""
+@dataclass(slots=True)
+class PeerTls:
+    """TLS 1.3 contexts for incoming and outgoing connections. Both ends need a certificate from the cluster CA.
+
+    The contexts are replaced when a certificate is renewed, so read them for each connection.
+    """
 
     server: ssl.SSLContext
     client: ssl.SSLContext

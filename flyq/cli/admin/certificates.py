@@ -1,0 +1,155 @@
+"""`flyq admin certificates`: issue and renew certificates with the cluster's CA."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import os
+from collections.abc import Mapping
+
+import click
+
+from flyq.app.config import load_config
+from flyq.app.config_values import host_names
+from flyq.app.peers import read_tls_files
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.options import format_option
+from flyq.cli.common.output import Column, emit, note
+from flyq.gateway.origin import split_host
+from flyq.host.clock import SystemClock
+from flyq.host.filesystem import write_durably
+from flyq.host.os_filesystem import OsFileSystem, replace_as_owner, write_private
+from flyq.model.errors import ConfigError, StorageFailed, UsageError
+from flyq.model.text import decode_text
+from flyq.model.times import format_time_ms
+from flyq.security.tls import certificates as pki
+from flyq.security.tls.identity import Identity
+
+FS = OsFileSystem()
+_DAYS = click.IntRange(1, pki.AUTHORITY_DAYS)
+_COLUMNS = (Column("FILE", "file"), Column("SUBJECT", "subject"), Column("EXPIRES", "expires_ms", format_time_ms))
+
+directory_option = click.option(
+    "--dir",
+    "directory",
+    default=".",
+    metavar="DIR",
+    help="Directory with authority.pem and authority.key.  [default: .]",
+)
+out_option = click.option("--out", required=True, metavar="DIR", help="Directory for the new certificate and key.")
+name_option = click.option("--name", "names", multiple=True, metavar="HOST", help="Add this host name or address.")
+
+
+@click.group(epilog=EXIT_CODES)
+def certificates() -> None:
+    """Issue and renew TLS certificates.
+
+    These commands need the CA key that `flyq admin cluster init` wrote, and do not contact the cluster. Brokers load
+    replaced files within five seconds, without a restart.
+    """
+
+
+@certificates.command("issue-client", epilog=EXIT_CODES)
+@click.argument("user")
+@directory_option
+@out_option
+@click.option("--days", type=_DAYS, default=pki.CLIENT_DAYS, show_default=True, help="Validity in days.")
+@format_option
+def issue_client(user: str, directory: str, out: str, days: int, form: str) -> None:
+    """Issue USER.pem and USER.key for a client."""
+    _write_new(out, user, pki.issue_client(_authority(directory), user, _now(), days), form)
+    note(f"to log in with it, user {user} must exist and the brokers' listen.client_authority must name this CA")
+
+
+@certificates.command("issue-broker", epilog=EXIT_CODES)
+@click.argument("config_file", metavar="CONFIG")
+@directory_option
+@out_option
+@name_option
+@click.option("--days", type=_DAYS, default=pki.NODE_DAYS, show_default=True, help="Validity in days.")
+@format_option
+def issue_broker(config_file: str, directory: str, out: str, names: tuple[str, ...], days: int, form: str) -> None:
+    """Issue node.pem and node.key for a broker.
+
+    CONFIG is the broker's flyq.toml. The certificate lists the hosts in it, and those of the current certificate if
+    that is present.
+    """
+    config, _ = load_config(config_file, {}, {})
+    if not config.broker.cluster_id:
+        raise UsageError(f"{config_file} does not set broker.cluster_id; pass a broker's flyq.toml")
+    hosts = ["localhost", "127.0.0.1", "::1", *config.listen.names, *host_names(list(names))]
+    hosts += [host for host in (config.listen.host, config.peer.host) if host not in ("", "0.0.0.0", "::")]
+    if member := config.cluster.members().get(config.broker.id):
+        hosts.append(member.host)
+    if config.listen.advertise and (advertised := split_host(config.listen.advertise)):
+        hosts.append(advertised[0])
+    if FS.exists(current := config.peer.certificate or config.listen.certificate):
+        hosts += sorted(pki.host_names(_read(current)))
+    identity = Identity(config.broker.cluster_id, config.broker.id)
+    _write_new(out, "node", pki.issue_node(_authority(directory), identity, _now(), dict.fromkeys(hosts), days), form)
+
+
+@certificates.command(epilog=EXIT_CODES)
+@click.argument("files", nargs=-1, required=True, metavar="FILE...")
+@directory_option
+@name_option
+@click.option("--days", type=_DAYS, help="Validity in days.  [default: as before]")
+@format_option
+def renew(files: tuple[str, ...], directory: str, names: tuple[str, ...], days: int | None, form: str) -> None:
+    """Renew broker, client or CA certificates in place.
+
+    Each certificate keeps its names and its key, which this command does not need. It may have expired.
+    """
+    authority, hosts = _authority(directory), host_names(list(names))
+    renewed = {}
+    for path in files:
+        content = _read(path)
+        try:
+            renewed[path] = pki.renew(authority, content, _now(), hosts, days)
+        except ConfigError as error:
+            raise ConfigError(f"{path}: {error.message}; nothing was changed") from None
+    for path, content in renewed.items():
+        try:
+            replace_as_owner(os.path.realpath(path), content, like=path)
+        except OSError as error:
+            raise StorageFailed(f"{path} cannot be replaced: {error.strerror}") from None
+    _report(renewed, form)
+
+
+def _now() -> datetime.datetime:
+    return datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
+
+
+def _read(path: str) -> bytes:
+    return decode_text(b"".join(read_tls_files(FS, [path])), path).encode()
+
+
+def _authority(directory: str) -> pki.KeyPair:
+    if not FS.exists(key := f"{directory}/authority.key"):
+        raise UsageError(f"{key} does not exist; pass --dir with the directory that `flyq admin cluster init` wrote")
+    return pki.KeyPair(_read(f"{directory}/authority.pem"), _read(key))
+
+
+def _write_new(directory: str, name: str, pair: pki.KeyPair, form: str) -> None:
+    directory = os.path.normpath(directory)
+    certificate, key = f"{directory}/{name}.pem", f"{directory}/{name}.key"
+    for path in filter(FS.exists, (certificate, key)):
+        raise UsageError(f"{path} already exists; choose another --out, or use `flyq admin certificates renew`")
+    try:
+        FS.make_dirs(directory)
+        write_private(key, pair.key)
+        write_durably(FS, certificate, pair.certificate)
+    except OSError as error:
+        if not isinstance(error, FileExistsError):
+            with contextlib.suppress(OSError):
+                FS.unlink(key)
+        raise StorageFailed(f"cannot write to {directory}: {error.strerror}") from None
+    _report({certificate: pair.certificate}, form)
+
+
+def _report(written: Mapping[str, bytes], form: str) -> None:
+    rows = []
+    for path, content in written.items():
+        subject, end = pki.validity(content)
+        rows.append({"file": path, "subject": subject, "expires_ms": round(end.timestamp() * 1000)})
+    emit(form, {"certificates": rows}, rows, _COLUMNS)
