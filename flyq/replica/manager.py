@@ -243,7 +243,7 @@ class PartitionManager:
         )
         if topic is None or state is None or self.driver is None:
             return  # deleted meanwhile: its removal waits behind this
-        replica = self.driver.add(log, state, self.directory.image.min_insync(topic), self._config(topic))
+        replica = self.driver.add(log, state, self.directory.image.min_insync(state), self._config(topic))
         damage = damage_of(log)
         self.context.damaged_copies += bool(damage)
         partition = Partition(topic.name, replica, self.driver, self.context, damage)

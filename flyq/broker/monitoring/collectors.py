@@ -91,12 +91,11 @@ class BrokerCollector:
         self._context.metrics.keep_topics(image.topics_by_name)
         leaderless = under_replicated = under_min_isr = led = 0
         for topic in list(image.topics_by_id.values()):
-            min_insync = image.min_insync(topic)
             for partition in topic.partitions:
                 leaderless += partition.leader is None
                 led += partition.leader == me
-                under_replicated += len(partition.isr) < len(partition.replicas)
-                under_min_isr += len(partition.isr) < min_insync
+                under_replicated += partition.under_replicated
+                under_min_isr += len(partition.isr) < image.min_insync(partition)
             yield None
         yield one("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
         yield one("flyq_cluster_brokers_configured", self._control_plane.links().brokers)

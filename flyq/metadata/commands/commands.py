@@ -182,6 +182,23 @@ class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_
     partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
 
+class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The replicas that a partition should have; None cancels. `expected`, if set, must be its original replicas."""
+
+    topic_id: TopicId
+    partition: Number
+    replicas: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)] | None
+    expected: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)] | None = None
+
+
+class ReassignPartitions(msgspec.Struct, frozen=True, tag="reassign-partitions", forbid_unknown_fields=True):
+    """A1, A5. `throttle` is in bytes per second: 0 is unlimited, and None keeps that of a running reassignment."""
+
+    partitions: Annotated[list[PartitionTarget], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+    throttle: Annotated[int, Meta(ge=0, le=MAX_ID)] | None = None
+    time_ms: TimeMs = 0
+
+
 class AlterClusterConfigs(msgspec.Struct, frozen=True, tag="alter-cluster-configs", forbid_unknown_fields=True):
     """Cluster-wide values of topic configurations; as `AlterTopicConfigs`."""
 
@@ -223,6 +240,7 @@ Command: TypeAlias = (
     | DropReplica
     | UncleanRecover
     | ElectPreferred
+    | ReassignPartitions
     | AlterClusterConfigs
     | AllocateProducerIds
     | BumpProducerEpoch

@@ -80,7 +80,7 @@ def _reregistered(
     without = _without_leader(partition) if partition.leader == broker_id else partition
     isr = [member for member in without.isr if member != broker_id]
     settled = change_isr(image, without, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
-    alone = partition.replicas == (broker_id,)
+    alone = partition.is_sole_replica(broker_id)
     if not (alone and counted and unclean) or name in damaged:
         return settled
     # nobody else could ever lead: what is there is served, and the flag says that records may be missing
@@ -170,8 +170,7 @@ def _each_partition(
     """Records of what `change` (partition, M -> partition) makes of every partition with a replica on the broker."""
     records: list[Record] = []
     for topic in image.topics_by_id.values():
-        min_insync = image.min_insync(topic)
         records += changed_partitions(
-            topic, [change(p, min_insync) for p in topic.partitions if broker_id in p.replicas]
+            topic, [change(p, image.min_insync(p)) for p in topic.partitions if broker_id in p.replicas]
         )
     return records

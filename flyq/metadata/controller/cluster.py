@@ -13,8 +13,8 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import altered_configs
-from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
-from flyq.metadata.image.image import MetadataImage, ProducerIds, min_insync_of
+from flyq.metadata.controller.decision import Decision, apply_min_insync
+from flyq.metadata.image.image import MetadataImage, ProducerIds
 from flyq.metadata.image.records import ClusterConfigsChanged, ProducerIdsChanged, Record
 from flyq.model.errors import InvalidRequest
 
@@ -70,7 +70,5 @@ def alter_cluster_configs(image: MetadataImage, index: int, command: AlterCluste
         return (), Reply({"configs": configs})
     records: list[Record] = [ClusterConfigsChanged(configs)]
     for topic in image.topics_by_id.values():
-        min_insync = min_insync_of({**configs, **topic.configs}, topic.replication_factor)
-        if min_insync != image.min_insync(topic):
-            records += changed_partitions(topic, [change_isr(image, p, p.isr, min_insync) for p in topic.partitions])
+        records += apply_min_insync(image, topic, {**configs, **topic.configs})
     return tuple(records), Reply({"configs": configs})

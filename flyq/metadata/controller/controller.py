@@ -20,6 +20,7 @@ from flyq.metadata.controller import (
     group_membership,
     group_offsets,
     partitions,
+    reassignments,
     security,
     topics,
 )
@@ -42,6 +43,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.DropReplica: partitions.drop_replica,
         commands.UncleanRecover: partitions.unclean_recover,
         commands.ElectPreferred: partitions.elect_preferred,
+        commands.ReassignPartitions: reassignments.reassign_partitions,
         commands.AlterClusterConfigs: cluster.alter_cluster_configs,
         commands.AllocateProducerIds: cluster.allocate_producer_ids,
         commands.BumpProducerEpoch: cluster.bump_producer_epoch,

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TypeAlias
 
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.isr_change import apply_isr_change
-from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState, min_insync_of
 from flyq.metadata.image.records import PartitionsChanged, Record
 
 Decision: TypeAlias = tuple[tuple[Record, ...], Reply]
@@ -33,3 +33,13 @@ def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) 
     """The record of those in `partitions` that are not as they were; none when all are."""
     moved = tuple(new for new in partitions if new is not topic.partitions[new.partition])
     return [PartitionsChanged(topic.topic_id, moved)] if moved else []
+
+
+def apply_min_insync(image: MetadataImage, topic: TopicState, configs: Mapping[str, str]) -> list[Record]:
+    """M5: run M0 on the partitions whose M changes with the topic's new effective `configs`."""
+    changed = [
+        change_isr(image, partition, partition.isr, min_insync)
+        for partition in topic.partitions
+        if (min_insync := min_insync_of(configs, len(partition.original))) != image.min_insync(partition)
+    ]
+    return changed_partitions(topic, changed)

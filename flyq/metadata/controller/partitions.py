@@ -21,6 +21,7 @@ from flyq.metadata.commands.commands import (
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.brokers import recovered
 from flyq.metadata.controller.decision import Decision, change_isr
+from flyq.metadata.controller.reassignments import complete_if_ready
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.records import PartitionsChanged, Record
 from flyq.model.errors import MetadataConflict, NotEnoughReplicas, UnknownTopicId
@@ -43,7 +44,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
             return partition
         changed = partition
         if command.broker_id in proposal.isr and _may_join(image, partition, proposal):
-            changed = change_isr(image, partition, proposal.isr, min_insync)
+            changed = complete_if_ready(image, change_isr(image, partition, proposal.isr, min_insync))
         if changed is not partition:
             return changed
         return msgspec.structs.replace(partition, partition_epoch=partition.partition_epoch + 1)
@@ -148,7 +149,7 @@ def _decide_each(image: MetadataImage, entries: Iterable[Named], transition: Tra
         if before is None:
             results.append(False)
             continue
-        min_insync = image.min_insync(image.topics_by_id[entry.topic_id])
+        min_insync = image.min_insync(before)
         after = states[partition_id] = transition(before, min_insync, entry)
         results.append(after is not before)
     changed: dict[int, list[PartitionState]] = {}

@@ -9,7 +9,7 @@ import msgspec
 from flyq.metadata.commands.commands import AddPartitions, AlterTopicConfigs, CreateTopic, DeleteTopic
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import altered_configs, checked_configs
-from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
+from flyq.metadata.controller.decision import Decision, apply_min_insync
 from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
 from flyq.metadata.controller.isr_change import apply_isr_change
 from flyq.metadata.controller.placement import place, place_behind
@@ -68,11 +68,8 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}")
     if configs == topic.configs:
         return (), Reply({"configs": configs})
-    changed = msgspec.structs.replace(topic, configs=configs)
     records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]
-    min_insync = image.min_insync(changed)
-    if min_insync != image.min_insync(topic):
-        records += changed_partitions(topic, [change_isr(image, p, p.isr, min_insync) for p in topic.partitions])
+    records += apply_min_insync(image, topic, {**image.configs, **configs})
     return tuple(records), Reply({"configs": configs})
 
 

@@ -41,6 +41,16 @@ class BrokerState(msgspec.Struct, frozen=True):
     """Highest feature level that it speaks (M9)."""
 
 
+class Reassignment(msgspec.Struct, frozen=True):
+    """A change of a partition's replicas that is in progress (A1)."""
+
+    original: tuple[int, ...]
+    target: tuple[int, ...]
+    throttle: int = 0
+    """Bytes per second, or 0 for no limit (A8)."""
+    started_ms: int = 0
+
+
 class PartitionState(msgspec.Struct, frozen=True):
     """One partition. `leader` is in `isr` or None; `isr` and `elr` share no member (I11)."""
 
@@ -55,11 +65,44 @@ class PartitionState(msgspec.Struct, frozen=True):
     recovery_epoch: int = -1
     """Leader epoch of the last election that may have lost records (M1, M5); -1 = none ever."""
     data_loss_possible: bool = False
+    reassignment: Reassignment | None = None
+    """While it is set, `replicas` holds the original replicas followed by the new ones."""
+    removed: tuple[tuple[int, int], ...] = ()
+    """Former replicas, as (broker, the leader epoch that began with its removal) (A7)."""
 
     @property
     def id(self) -> PartitionId:
         """Its name among brokers."""
         return PartitionId(self.topic_id, self.partition)
+
+    @property
+    def original(self) -> tuple[int, ...]:
+        """The replicas, without those that a reassignment is adding."""
+        return self.replicas if self.reassignment is None else self.reassignment.original
+
+    @property
+    def target(self) -> tuple[int, ...]:
+        """The replicas once any reassignment has completed."""
+        return self.replicas if self.reassignment is None else self.reassignment.target
+
+    @property
+    def adding(self) -> tuple[int, ...]:
+        """The replicas that a reassignment is adding."""
+        return self.replicas[len(self.original) :]
+
+    @property
+    def removing(self) -> tuple[int, ...]:
+        """The replicas that a reassignment will remove."""
+        return tuple(broker for broker in self.original if broker not in self.target)
+
+    @property
+    def under_replicated(self) -> bool:
+        """Whether fewer replicas are in sync than the replication factor, which excludes new replicas."""
+        return len(self.isr) < len(self.original)
+
+    def is_sole_replica(self, broker: int) -> bool:
+        """A9: whether the partition has no other replica, apart from new ones that are still incomplete."""
+        return self.original == (broker,) and all(member == broker for member in self.isr + self.elr)
 
 
 class TopicState(msgspec.Struct, frozen=True):
@@ -73,8 +116,8 @@ class TopicState(msgspec.Struct, frozen=True):
 
     @property
     def replication_factor(self) -> int:
-        """Replicas of each partition."""
-        return len(self.partitions[0].replicas)
+        """The replication factor of new partitions: that of partition 0, after any reassignment."""
+        return len(self.partitions[0].target)
 
 
 def min_insync_of(configs: Mapping[str, str], replication_factor: int) -> int:
@@ -184,9 +227,10 @@ class MetadataImage:
         """The topic's values over the cluster's; what neither sets has its built-in default."""
         return {**self.configs, **topic.configs}
 
-    def min_insync(self, topic: TopicState) -> int:
-        """The number of in-sync replicas that acks=all needs, at most the replication factor."""
-        return min_insync_of(self.effective_configs(topic), topic.replication_factor)
+    def min_insync(self, partition: PartitionState) -> int:
+        """The number of in-sync replicas that acks=all needs, at most the number of original replicas (A2)."""
+        configs = self.topics_by_id[partition.topic_id].configs
+        return min_insync_of(configs if _MIN_INSYNC in configs else self.configs, len(partition.original))
 
     def with_broker(self, index: int, broker: BrokerState) -> MetadataImage:
         """This image with `broker` in place of the one of its id."""

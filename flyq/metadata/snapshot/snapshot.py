@@ -3,10 +3,12 @@
     snapshot  = [version, cluster_id, index, brokers, topics, configs, producers, feature_level, groups, security]
     broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level]
     topic     = [name, topic_id, configs, created_ms, [partition ...]]
-    partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible]
+    partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible,
+                 null or [original, target, throttle, started_ms], [[removed broker, leader_epoch] ...]]
     producers = [next_id, [[producer_id, epoch] ...]]
 
-See `group_snapshot` and `security_snapshot` for the last two fields. So that older releases can read it, an image
+See `group_snapshot` and `security_snapshot` for the last two fields. A partition omits its last two fields if they are
+empty. Version 5 is written from feature level 5 on, and version 4 before. So that older releases can read it, an image
 without `security` is written as version 3, or as version 2 if it has no `groups` either; these omit the fields. Version
 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`. Brokers
 and topics are sorted by id, so the encoding is deterministic. Raft adds the checksums.
@@ -19,17 +21,27 @@ from typing import Any
 
 import msgspec
 
-from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState, ProducerIds, TopicState
+from flyq.metadata.image.image import (
+    BrokerState,
+    Endpoint,
+    MetadataImage,
+    PartitionState,
+    ProducerIds,
+    Reassignment,
+    TopicState,
+)
 from flyq.metadata.snapshot.group_snapshot import GroupsRow, groups_fields, groups_from
 from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, MalformedCbor
+from flyq.model.feature_levels import REASSIGNMENT_LEVEL
 from flyq.model.security import NO_SECURITY
 
-VERSION = 4
+VERSION = 5
+_WITH_SECURITY = 4
 _WITHOUT_SECURITY = 3
 _WITHOUT_GROUPS = 2
-_READABLE = (1, 2, 3, 4)
+_READABLE = (1, 2, 3, 4, 5)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -51,6 +63,8 @@ class _Partition(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     partition_epoch: int
     recovery_epoch: int = -1
     data_loss_possible: bool = False
+    reassignment: tuple[tuple[int, ...], tuple[int, ...], int, int] | None = None
+    removed: tuple[tuple[int, int], ...] = ()
 
 
 class _Topic(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -84,8 +98,11 @@ def encode_image(image: MetadataImage) -> bytes:
     producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
     content = [image.cluster_id, image.index, brokers, topics, dict(image.configs), producers, image.feature_level]
     groups = None if image.groups is None else groups_fields(image.groups)
-    if image.security.index:
-        return cbor.encode([VERSION, *content, groups, security_fields(image.security)])
+    security = security_fields(image.security) if image.security.index else None
+    if image.feature_level >= REASSIGNMENT_LEVEL:
+        return cbor.encode([VERSION, *content, groups, security])
+    if security is not None:
+        return cbor.encode([_WITH_SECURITY, *content, groups, security])
     return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
 
 
@@ -95,7 +112,7 @@ def _broker_fields(b: BrokerState) -> list[Any]:
 
 
 def _partition_fields(p: PartitionState) -> list[Any]:
-    return [
+    fields: list[Any] = [
         p.replicas,
         p.isr,
         p.elr,
@@ -105,6 +122,9 @@ def _partition_fields(p: PartitionState) -> list[Any]:
         p.recovery_epoch,
         p.data_loss_possible,
     ]
+    if p.reassignment is not None or p.removed:
+        fields += [p.reassignment and msgspec.structs.astuple(p.reassignment), p.removed]
+    return fields
 
 
 def decode_image(data: bytes) -> MetadataImage:
@@ -123,8 +143,9 @@ def decode_image(data: bytes) -> MetadataImage:
     topics = [_topic(topic) for topic in found.topics]
     by_name = {topic.name: topic for topic in topics}
     by_id = {topic.topic_id: topic for topic in topics}
-    if (found.version == VERSION) != (found.security is not None) or (
-        found.version < VERSION and (found.version == _WITHOUT_SECURITY) != (found.groups is not None)
+    if found.version < VERSION and (
+        (found.version == _WITH_SECURITY) != (found.security is not None)
+        or (found.version < _WITH_SECURITY and (found.version == _WITHOUT_SECURITY) != (found.groups is not None))
     ):
         raise CorruptState(
             f"the groups or security section of the metadata snapshot does not match its version {found.version}"
@@ -172,6 +193,8 @@ def _topic(found: _Topic) -> TopicState:
             p.partition_epoch,
             p.recovery_epoch,
             p.data_loss_possible,
+            Reassignment(*p.reassignment) if p.reassignment else None,
+            p.removed,
         )
         for number, p in enumerate(found.partitions)
     )

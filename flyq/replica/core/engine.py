@@ -82,12 +82,11 @@ class ReplicationEngine:
             if replica is not None:
                 seen.add(moved.after.id)
                 self._active[moved.after.id] = _AT_ONCE
-                replica.apply(moved.after, image.min_insync(moved.topic), now)
+                replica.apply(moved.after, image.min_insync(moved.after), now)
         for topic in delta.reconfigured:
-            min_insync = image.min_insync(topic)
             for state in topic.partitions:
-                replica = self.replicas.get(state.id)
-                if replica is not None and replica.min_insync != min_insync:
+                replica, min_insync = self.replicas.get(state.id), image.min_insync(state)
+                if replica is not None and (replica.min_insync != min_insync or state.reassignment is not None):
                     self._active[state.id] = _AT_ONCE
                     replica.apply(state, min_insync, now)
         if delta.brokers:

@@ -59,9 +59,9 @@ class Commits(Copies):
                 continue
             for number, state in enumerate(topic.partitions):
                 if old is None or number >= len(old.partitions) or old.partitions[number] is not state:
-                    self._state_changed(state, after.min_insync(topic))
+                    self._state_changed(state, after.min_insync(state))
                 elif old.configs != topic.configs:
-                    self._check_state(state, after.min_insync(topic))
+                    self._check_state(state, after.min_insync(state))
         for topic_id, topic in before.topics_by_id.items():
             if topic_id not in after.topics_by_id:
                 for state in topic.partitions:

@@ -412,7 +412,7 @@ def m3_incarnations_are_not_compared() -> Patches:
 @mutant
 def m5_m_changes_alone() -> Patches:
     """M5: min.insync.replicas changes without settling."""
-    yield topics, "change_isr", lambda image, partition, members, min_insync, **more: partition
+    yield topics, "apply_min_insync", lambda image, topic, configs: []
 
 
 # -- lives and disks --------------------------------------------------------------------------------------------

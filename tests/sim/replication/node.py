@@ -218,7 +218,7 @@ class Node:
         if topic is None or state is None or self.engine is None or self.manager is None:
             return
         log = self.manager.logs[partition]
-        self.engine.add(log, state, self.image.min_insync(topic), self.now())
+        self.engine.add(log, state, self.image.min_insync(state), self.now())
         self.engine.configure(partition, config, self.now())
         self.flush_outputs()
 

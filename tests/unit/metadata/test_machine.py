@@ -216,7 +216,7 @@ def check_image(image: MetadataImage) -> None:
             assert p.leader is None or (p.leader in p.isr and p.leader not in image.fenced)
             assert set(p.isr) | set(p.elr) <= set(p.replicas) <= set(image.brokers)
             assert not set(p.isr) & set(p.elr)
-            assert len(p.isr) < image.min_insync(topic) or not p.elr
+            assert len(p.isr) < image.min_insync(p) or not p.elr
             assert p.recovery_epoch <= p.leader_epoch
 
 

@@ -81,7 +81,6 @@ def _count(image: MetadataImage) -> _Counts:
     in_sync: Counter[int] = Counter()
     leaderless = under_min_isr = under_replicated = 0
     for topic in image.topics_by_id.values():
-        min_insync = image.min_insync(topic)
         for state in topic.partitions:
             replicas.update(state.replicas)
             in_sync.update(state.isr)
@@ -89,8 +88,8 @@ def _count(image: MetadataImage) -> _Counts:
                 leaderless += 1
             else:
                 leads[state.leader] += 1
-            under_min_isr += len(state.isr) < min_insync
-            under_replicated += len(state.isr) < len(state.replicas)
+            under_min_isr += len(state.isr) < image.min_insync(state)
+            under_replicated += state.under_replicated
     return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated)
 
 

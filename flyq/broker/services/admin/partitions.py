@@ -71,7 +71,7 @@ class DescribePartitionsHandler:
             except FlyqError:  # a role that is about to be taken on is no fault; a log that cannot be used is
                 reason = context.partitions.offline.get(state.id)
                 offline = reason.message if reason is not None else ""
-        min_insync = image.min_insync(topic)
+        min_insync = image.min_insync(state)
         problems = partition_problems(image, state, min_insync, lags, offline=offline)
         if unhealthy_only and not problems:
             return None

@@ -340,7 +340,7 @@ async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any,
     assert dict(cluster.image.configs) == {}
     assert told(await ask(AlterConfigsHandler, wanted)).configs == dry.configs == dict(cluster.image.configs)
     topic = cluster.image.topic("orders")
-    assert topic is not None and cluster.image.min_insync(topic) == 3
+    assert topic is not None and cluster.image.min_insync(topic.partitions[0]) == 3
     found = told(ask(DescribeConfigsHandler, c.DescribeConfigsRequest())).configs
     assert (found["retention.ms"].value, found["retention.ms"].origin) == ("3600000", "cluster")
     assert (found["segment.ms"].value, found["segment.ms"].origin) == ("5", "broker")

@@ -22,7 +22,9 @@ from tests.support.metadata_cluster import MetadataCluster
 def judge(cluster: MetadataCluster, lags: Lags | None = None, **more: str) -> list[Problem]:
     topic = cluster.image.topic("orders")
     assert topic is not None
-    return partition_problems(cluster.image, cluster.state(), cluster.image.min_insync(topic), lags, **more)
+    return partition_problems(
+        cluster.image, cluster.state(), cluster.image.min_insync(topic.partitions[0]), lags, **more
+    )
 
 
 @pytest.fixture

@@ -436,7 +436,7 @@ def check(image: MetadataImage, epochs: dict[PartitionId, tuple[int, int, int | 
         for p in topic.partitions:
             assert p.leader is None or (p.leader in p.isr and p.leader not in image.fenced)
             assert not set(p.isr) & set(p.elr)
-            assert len(p.isr) < image.min_insync(topic) or not p.elr
+            assert len(p.isr) < image.min_insync(p) or not p.elr
             leader_epoch, partition_epoch, leader = epochs.get(p.id, (0, 0, None))
             assert p.leader_epoch >= leader_epoch
             assert p.partition_epoch >= partition_epoch
