@@ -123,6 +123,10 @@ class LogDirectories:
         else:
             self.cancel_removal(partitions)
 
+    def removal_pending(self, partition: PartitionId) -> bool:
+        """Whether `retry` will delete this partition's directory."""
+        return partition in self._to_remove
+
     def cancel_removal(self, partitions: Iterable[PartitionId]) -> None:
         """Stop retrying the removal of these partitions."""
         for partition in partitions:

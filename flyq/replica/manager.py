@@ -103,6 +103,8 @@ class PartitionManager:
         """Offline partitions whose log has a newer leader epoch than the metadata."""
         self._uncreated: set[PartitionId] = set()
         """Offline partitions whose creation failed and is retried."""
+        self._moved_away: set[PartitionId] = set()
+        """Partitions whose log is queued for deletion after a reassignment (A7)."""
         self._unrecorded_index = 0
         """Metadata index of the latest change to any partition, or 0 once it is stored."""
         self._changes = DirectoryChangeQueue(self._carry_out, self.directory.notify, self.context.on_fatal)
@@ -212,7 +214,7 @@ class PartitionManager:
         await self._log_dirs.purge()
         await self._log_dirs.quarantine(plan.quarantine)
         if plan.delete:
-            _log.info("removing %d partitions of deleted topics", len(plan.delete))
+            _log.info("removing %d partitions that were deleted or moved to other brokers", len(plan.delete))
         # These have no directory now. Their manifest entries would block a new topic that reuses the id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in wanted]
         await self._log_dirs.remove([*plan.delete, *stale])
@@ -234,6 +236,11 @@ class PartitionManager:
         """The topic's values over the cluster's over those of this broker's own file."""
         return parse_topic_config({**self._topic_defaults, **self.directory.image.effective_configs(topic)})
 
+    def _is_assigned(self, partition_id: PartitionId) -> bool:
+        """Whether the partition belongs here, with no deletion of an earlier log still queued."""
+        state = self.directory.image.partition(partition_id)
+        return state is not None and self._broker_id in state.replicas and partition_id not in self._moved_away
+
     def _serve(self, log: Log) -> None:
         """Take up the replica of an open log, in the role that metadata gives it now."""
         partition_id = log.identity.partition_id
@@ -241,8 +248,10 @@ class PartitionManager:
             self.directory.image.topic_by_id(partition_id.topic_id),
             self.directory.image.partition(partition_id),
         )
-        if topic is None or state is None or self.driver is None:
-            return  # deleted meanwhile: its removal waits behind this
+        if topic is None or state is None or self.driver is None or not self._is_assigned(partition_id):
+            return  # deleted or moved meanwhile: its removal waits behind this
+        if self._log_dirs.removal_pending(partition_id):
+            return
         replica = self.driver.add(log, state, self.directory.image.min_insync(state), self._config(topic))
         damage = damage_of(log)
         self.context.damaged_copies += bool(damage)
@@ -254,13 +263,18 @@ class PartitionManager:
 
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
         """Make new, empty logs and take them up."""
+        assigned = [p for p in partition_ids if self._is_assigned(p)]
+        # Retrying the deletion of an earlier log would delete the new one.
+        blocked = {p for p in assigned if self._log_dirs.removal_pending(p)}
+        self._uncreated.update(blocked)
+        self.offline.update(dict.fromkeys(blocked, PartitionOffline("its previous directory is not deleted yet")))
         wanted = [
             (
                 PartitionIdentity(self._cluster_id, p.topic_id, topic.name, p.partition, topic.created_ms),
                 self._config(topic),
             )
-            for p in partition_ids
-            if (topic := self.directory.image.topic_by_id(p.topic_id)) is not None
+            for p in assigned
+            if p not in blocked and (topic := self.directory.image.topic_by_id(p.topic_id)) is not None
         ]
         if not wanted:
             return
@@ -269,7 +283,7 @@ class PartitionManager:
             for log in made.values():
                 self._serve(log)
             return
-        failed = [i.partition_id for i, _ in wanted if self.directory.image.partition(i.partition_id) is not None]
+        failed = [i.partition_id for i, _ in wanted if self._is_assigned(i.partition_id)]
         opened = any(p in self._logs.logs for p in failed)  # only the unflushed marker is missing
         if len(failed) > 1 and not opened and not isinstance(made, StorageFull | StorageFailed):
             for half in halves(failed):
@@ -295,7 +309,7 @@ class PartitionManager:
                 self._serve(opened)
             if not isinstance(opened, NOTHING_WHOLE):
                 return
-        elif len(state.replicas) == 1 or self._broker_id in state.isr or self._broker_id in state.elr:
+        elif state.is_sole_replica(self._broker_id) or self._broker_id in state.isr or self._broker_id in state.elr:
             return
         if await self._log_dirs.set_aside(partition_id):
             self.offline.pop(partition_id, None)
@@ -308,8 +322,13 @@ class PartitionManager:
         self.directory.image = image
         here = delta.on_broker(self._broker_id)
         for placed in here.vanished:
-            self._close(placed.partition.id, placed.topic)
+            self._close(placed.partition.id, f"topic {placed.topic.name} was deleted")
         if self.driver is not None:
+            # A7: before `settle` the metadata may be stale, and the partition may have moved back since.
+            for moved in here.moved:
+                if self._broker_id not in moved.after.replicas:
+                    self._moved_away.add(moved.after.id)
+                    self._close(moved.after.id, f"{moved.topic.name}-{moved.after.partition} moved to other brokers")
             self.driver.apply(image, here)
             for topic in here.reconfigured:
                 for state in topic.partitions:
@@ -326,13 +345,14 @@ class PartitionManager:
             self._unrecorded_index = image.index
         self.directory.notify()
 
-    def _close(self, partition_id: PartitionId, topic: TopicState) -> None:
+    def _close(self, partition_id: PartitionId, reason: str) -> None:
         """Serve it no more."""
+        self._ahead_of_metadata.discard(partition_id)
         self._uncreated.discard(partition_id)
         self.offline.pop(partition_id, None)
         partition = self.directory.online.pop(partition_id, None)
         if partition is not None:
-            partition.close(f"topic {topic.name} was deleted")
+            partition.close(reason)
 
     def _advanced(self, partition_id: PartitionId) -> None:
         partition = self.directory.online.get(partition_id)
@@ -360,15 +380,18 @@ class PartitionManager:
 
     async def _carry_out(self, delta: Delta) -> None:
         vanished = [placed.partition.id for placed in delta.vanished]
+        away = sorted(self._moved_away)
+        vanished += [p for p in away if not self._log_dirs.removal_pending(p)]
         for partition_id in vanished:
             if self.driver is not None:
                 await self.driver.runner.idle(partition_id)
+                self.driver.runner.forget_flush(partition_id)
         if vanished:
             await self._log_dirs.remove(vanished)
-        appeared = [placed.partition.id for placed in delta.appeared if placed.partition.id not in self.offline]
-        await self._create(
-            [p for p in appeared if p not in self.directory.online and self.directory.image.partition(p) is not None]
-        )
+        self._moved_away.difference_update(away)
+        added = [placed.partition.id for placed in delta.appeared]
+        added += [moved.after.id for moved in delta.moved if self._broker_id not in moved.before.replicas]
+        await self._create(p for p in dict.fromkeys(added) if p not in self.directory.online and p not in self.offline)
         for moved in delta.moved:
             if moved.after.id in self.offline:
                 await self._replace_damaged(moved.after.id)
@@ -417,14 +440,16 @@ class PartitionManager:
         time is over."""
         if (driver := self.driver) is None:
             return
-        mine = [r for r in driver.engine.replicas.values() if len(r.state.replicas) > 1]
+        mine = [r for r in driver.engine.replicas.values() if not r.state.is_sole_replica(self._broker_id)]
         for replica in mine:
             if isinstance(replica.role, Leader):
                 replica.role.resign(driver.now())
         driver.act()
         try:
             async with asyncio.timeout(timeout):
-                await self.directory.until(lambda: all(r.state.leader != self._broker_id for r in mine))
+                await self.directory.until(
+                    lambda: all(r.state.leader != self._broker_id or driver.replica(r.id) is not r for r in mine)
+                )
         except TimeoutError:
             _log.warning("this broker still leads some partitions: no other replica could take over")
 

@@ -158,6 +158,22 @@ class Partition:
             found[broker] = (matched, lag, 0.0 if lag == 0 else max(0.0, now - progress.caught_up_at))
         return found
 
+    def copies(self) -> dict[int, str]:
+        """On the leader, return each new replica outside the ISR with the reason why it is stuck, if it is."""
+        role, state = self.replica.role, self.replica.state
+        if state.reassignment is None or not isinstance(role, Leader):
+            return {}
+        return {
+            broker: progress.copy.problem(self._context.clock.monotonic())
+            for broker, progress in role.pusher.followers.items()
+            if progress.copy is not None and broker not in state.isr
+        }
+
+    @property
+    def is_being_copied(self) -> bool:
+        """A8: whether a new replica is making progress with this log."""
+        return not all(self.copies().values())
+
     # -- produce ------------------------------------------------------------------------------------------
 
     def produce(
@@ -346,7 +362,7 @@ class Partition:
     def met_damage(self, error: CorruptLog) -> None:
         """A read met damage (S5). An only copy goes on serving what can be read: it can be had nowhere else."""
         self._damage = error.message
-        if len(self.replica.state.replicas) > 1:
+        if self._closed is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
             self.replica.damaged(error, self._driver.now())
             self._driver.act()
             self._readers.wake_all()

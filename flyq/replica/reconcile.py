@@ -1,7 +1,8 @@
 """Decide at startup which partition directories to keep, delete or quarantine.
 
 Absence from the metadata does not prove a deletion: the metadata may have been lost or restored, and topic ids are
-reused after that. A directory is deleted only if this broker has applied the deletion of that very topic.
+reused after that. A directory is deleted only if this broker has applied the deletion of that very topic, or the
+removal of its replica (A7).
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
-from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.ids import PartitionId
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
@@ -44,7 +45,9 @@ def reconcile(
     for identity in found:
         partition = identity.partition_id
         log, state = logs.get(partition), image.partition(partition)
-        if _is_replica_of(identity, deleted.get(identity.topic_id), broker_id):
+        gone = deleted.get(identity.topic_id)
+        topic = image.topic_by_id(identity.topic_id) or gone
+        if _is_replica_of(identity, gone, broker_id) or _was_removed(identity, log, topic, broker_id):
             result.delete.append(partition)
         elif reason := _mismatch(identity, log, image, broker_id):
             result.quarantine[partition] = reason
@@ -54,18 +57,31 @@ def reconcile(
                 f"{state.leader_epoch}"
             )
             # Replication could truncate such a log. A single replica only has to wait for a higher epoch.
-            (result.quarantine if len(state.replicas) > 1 else result.offline)[partition] = reason
+            (result.offline if state.is_sole_replica(broker_id) else result.quarantine)[partition] = reason
     return result
 
 
-def _is_replica_of(identity: PartitionIdentity, topic: TopicState | None, broker_id: int) -> bool:
-    return (
+def _state_of(identity: PartitionIdentity, topic: TopicState | None) -> PartitionState | None:
+    if (
         topic is not None
         and topic.name == identity.topic
         and identity.created_ms in (0, topic.created_ms)
         and identity.partition < len(topic.partitions)
-        and broker_id in topic.partitions[identity.partition].replicas
-    )
+    ):
+        return topic.partitions[identity.partition]
+    return None
+
+
+def _is_replica_of(identity: PartitionIdentity, topic: TopicState | None, broker_id: int) -> bool:
+    state = _state_of(identity, topic)
+    return state is not None and broker_id in state.replicas
+
+
+def _was_removed(identity: PartitionIdentity, log: Log | None, topic: TopicState | None, broker_id: int) -> bool:
+    """A7: a log that has seen the epoch of its removal was added again, in metadata that has been lost."""
+    state = _state_of(identity, topic)
+    epoch = dict(state.removed).get(broker_id) if state is not None else None
+    return epoch is not None and (log is None or max(log.leader_epochs.latest, log.high_watermark_epoch) < epoch)
 
 
 def _mismatch(identity: PartitionIdentity, log: Log | None, image: MetadataImage, broker_id: int) -> str:

@@ -105,7 +105,7 @@ class StepRunner:
             self._context.damaged_copies += 1
             _log.error("the replica of partition %s is damaged; another replica must take over", partition)
         if isinstance(step, SetAside):
-            self._forget_flush(partition)
+            self.forget_flush(partition)
             _log.warning("the replica of partition %s was set aside and will be replicated again", partition)
         if not isinstance(result, LogClosed):  # then the partition was removed, and nobody asks
             self._done(partition, step, result)
@@ -139,7 +139,7 @@ class StepRunner:
             del self._flushes[partition]
             self._done(partition, step, end)
 
-    def _forget_flush(self, partition: PartitionId) -> None:
+    def forget_flush(self, partition: PartitionId) -> None:
         """The log that it was for is closed, and the flusher may never speak of it again."""
         flush = self._flushes.pop(partition, None)
         if flush is not None:

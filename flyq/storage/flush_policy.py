@@ -37,6 +37,8 @@ class FlushPolicy:
         self._total_bytes = 0
         self._marks: deque[_Mark] = deque()
         self._urgent = False
+        self.eager = False
+        """Flush as under `group`, whatever the policy (A3)."""
         self.apply_config(config)
 
     def apply_config(self, config: TopicConfig) -> None:
@@ -93,10 +95,10 @@ class FlushPolicy:
 
     def deadline(self) -> float | None:
         """When the next flush is due (s); None = not before something happens."""
-        if not self._marks or self.policy == "os":
+        if not self._marks or (self.policy == "os" and not self.eager):
             return None
         oldest = self._marks[0].time
-        if self.policy == "group" or self._must_hurry():
+        if self.policy == "group" or self.eager or self._must_hurry():
             return oldest
         return oldest + self._interval
 

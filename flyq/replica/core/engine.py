@@ -79,7 +79,9 @@ class ReplicationEngine:
         seen = set()
         for moved in delta.moved:
             replica = self.replicas.get(moved.after.id)
-            if replica is not None:
+            if self.shared.me not in moved.after.replicas:
+                self.remove(moved.after.id)
+            elif replica is not None:
                 seen.add(moved.after.id)
                 self._active[moved.after.id] = _AT_ONCE
                 replica.apply(moved.after, image.min_insync(moved.after), now)
@@ -109,7 +111,7 @@ class ReplicationEngine:
         return replica
 
     def remove(self, partition: PartitionId) -> None:
-        """The partition was deleted; whoever waits is told."""
+        """The partition was deleted or moved away. Pending requests fail."""
         replica = self.replicas.pop(partition, None)
         if replica is not None and replica.role is not None:
             replica.role.end()

@@ -94,7 +94,7 @@ def may_join(
     progress: Progress, position: int, *, fenced: bool, high_watermark: int, first_own: int, log_start: int
 ) -> bool:
     """L7: unfenced, `position` (match) at or above the high watermark and LESO, and the log start followed."""
-    if fenced or position == NONE:
+    if fenced or position == NONE or progress.must_flush:
         return False
     return position >= high_watermark and position >= first_own and progress.log_start >= log_start
 

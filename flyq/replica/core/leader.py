@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from flyq.metadata.commands.commands import LedPartition
+from flyq.metadata.controller.reassignments import can_complete
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import (
     FencedLeaderEpoch,
@@ -186,6 +187,8 @@ class Leader:
                 ):
                     wanted = set(isr) if wanted is None else wanted
                     wanted.add(broker)
+            if wanted is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
+                wanted = set(isr)  # A4
             if wanted is not None:
                 incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
                 incarnations[self._shared.me] = self._shared.incarnation

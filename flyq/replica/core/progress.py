@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from flyq.replica.core.copying import Copy
 from flyq.replica.core.messages import NONE
 
 RESEND_SECONDS = 0.5
@@ -29,6 +30,7 @@ class Progress:
     __slots__ = (
         "base",
         "caught_up_at",
+        "copy",
         "flushed",
         "high_watermark",
         "in_flight",
@@ -71,6 +73,13 @@ class Progress:
         """From then on a high watermark is worth a push of its own."""
         self.caught_up_at = self.mark_time = now
         self.mark_end = log_end
+        self.copy: Copy | None = None
+        """Set while a reassignment is adding this follower."""
+
+    @property
+    def must_flush(self) -> bool:
+        """A3: whether this is a new replica that has yet to flush the records that it copies."""
+        return self.copy is not None and self.flushed < self.copy.flush_target
 
     def may_send(self, now: float) -> bool:
         """Is there room in the window?"""

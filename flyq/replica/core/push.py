@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from flyq.metadata.image.image import PartitionState
+from flyq.model.errors import CorruptLog
+from flyq.model.token_bucket import Throttle
+from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, Copy
 from flyq.replica.core.isr import quorum
 from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
@@ -44,7 +47,33 @@ class Pusher:
                 self.followers[broker] = Progress(incarnation, self._store.log.log_end_offset, now.seconds)
             elif broker in members and broker not in self._members:
                 known.not_before = now.seconds
+            self._update_copy(broker, self.followers[broker], now)
         self._members = members
+
+    def _update_copy(self, broker: int, progress: Progress, now: Now) -> None:
+        reassignment, copying = self._state.reassignment, self._shared.copying
+        if reassignment is None or broker in reassignment.original:
+            progress.copy = None
+            return
+        if progress.copy is None:
+            progress.copy = Copy(copying, self._store.log.log_end_offset, now.seconds)
+        throttle = copying.throttle(reassignment.throttle) if reassignment.throttle else None
+        if throttle is not progress.copy.throttle:
+            progress.copy.throttle, progress.not_before = throttle, now.seconds
+
+    def _throttle(self, progress: Progress) -> Throttle:
+        """A8: a reassignment's throttle replaces the broker's limit for followers that are catching up."""
+        return (progress.copy and progress.copy.throttle) or self._shared.throttle
+
+    def pause_copy(self, peer: int, error: CorruptLog, now: Now) -> bool:
+        """A9: handle corruption met while reading for `peer`. Returns false unless this is the sole replica."""
+        progress = self.followers.get(peer)
+        if not self._state.is_sole_replica(self._shared.me):
+            return False
+        if progress is not None and progress.copy is not None:
+            progress.copy.error = f"the only complete replica is corrupt: {error.message}"
+            progress.rewind(progress.next, now.seconds + STALLED_SECONDS)
+        return True
 
     def position(self, broker: int) -> int:
         """L4: match[broker], `NONE` if it has none: `flushed` while the policy here is `group`, else `matched`."""
@@ -76,7 +105,12 @@ class Pusher:
         """The same for one."""
         log = self._store.log
         while progress.next < log.log_end_offset and progress.may_send(now.seconds):
-            if not self._push_data(peer, progress, now):
+            try:
+                if not self._push_data(peer, progress, now):
+                    return
+            except CorruptLog as error:
+                if not self.pause_copy(peer, error, now):
+                    raise
                 return
         if not progress.may_send(now.seconds):
             return
@@ -90,29 +124,31 @@ class Pusher:
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
         """False when it must wait: for the throttle, or for the disk."""
         throttled = peer not in self._members
-        if throttled and (at := self._wait_until(peer, now)) > now.seconds:
+        if throttled and (at := self._wait_until(peer, progress, now)) > now.seconds:
             progress.not_before = at
             return False
         log, size = self._store.log, self._shared.limits.push_bytes
+        if throttled and progress.copy is not None and progress.copy.throttle is not None:
+            size = min(size, THROTTLED_PUSH_BYTES)
         offset = max(progress.next, log.log_start_offset)
         found: ReadResult | BatchRange | None = None
         if not self._must_be_read(offset):
             found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if found is None or self._must_be_read(found.start_offset):
             if throttled:  # taken before it is read: else all partitions would read at once
-                self._shared.throttle.take(size)
+                self._throttle(progress).take(size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
             return False
         if throttled:
-            self._shared.throttle.take(len(found.data))
+            self._throttle(progress).take(len(found.data))
         self._push_found(peer, progress, found, (), now)
         return True
 
-    def _wait_until(self, peer: int, now: Now) -> float:
+    def _wait_until(self, peer: int, progress: Progress, now: Now) -> float:
         """When a follower that nobody waits for may be sent more: its broker has dealt with most of what such were
         sent, and the throttle lets it pass."""
-        at, link = self._shared.throttle.wait_until(now.seconds), self._shared.links.get(peer)
+        at, link = self._throttle(progress).wait_until(now.seconds), self._shared.links.get(peer)
         if link is None or (at <= now.seconds and link.has_room()):
             return at
         return max(at, link.next_turn(now.seconds))
@@ -136,12 +172,14 @@ class Pusher:
             return
         progress.reading = False
         if step.peer not in self._members:
-            self._shared.throttle.take((len(found.data) if found is not None else 0) - step.max_bytes)
+            self._throttle(progress).take((len(found.data) if found is not None else 0) - step.max_bytes)
         if found is not None and len(found.data) and (rows is not None or not self._begins_copies(found.start_offset)):
             self._push_found(step.peer, progress, found, rows or (), now)
         self.pump_one(step.peer, progress, now)
 
     def _push_found(self, peer: int, progress: Progress, found: ReadResult | BatchRange, rows: Rows, now: Now) -> None:
+        if progress.copy is not None:
+            progress.copy.error = ""
         offsets = found.next_offset - found.start_offset
         self._push(peer, progress, found.start_offset, found.data, offsets, now, rows)
 
@@ -200,6 +238,8 @@ class Pusher:
             return False  # nobody can match what is not there
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
+        if progress.copy is not None and sender not in self._members:
+            progress.copy.acknowledged(end - progress.matched, now.seconds)
         if ack.round == progress.round or progress.matched >= progress.base:  # or it was asked again before it answered
             progress.probing = progress.waiting = False
         return True
@@ -234,6 +274,7 @@ class Pusher:
             and self._known(progress) >= log.log_end_offset
             and progress.high_watermark >= log.high_watermark
             and progress.log_start >= log.log_start_offset
+            and not progress.must_flush
         )
 
     def _known(self, progress: Progress) -> int:

@@ -59,6 +59,7 @@ class Replica:
         do so again after half a second. However old it is by then, its leader epoch is judged as ever (F1)."""
         self._again_at = FOREVER
         """When the step under way, which found the disk full, is tried again."""
+        self._update_flush()
         self._begin(now)
 
     @property
@@ -78,13 +79,18 @@ class Replica:
         """Metadata shows `state` now."""
         newer = state.leader_epoch != self.state.leader_epoch
         self.state, self.min_insync = state, min_insync
+        self._update_flush()
         if newer:
             self._end()
-            if self.damage is not None and not self._may_set_aside():
+            if self.damage is not None and not self._is_dropped():
                 self._drop(now)
             self._rest(now)
         elif isinstance(self.role, Leader):
             self.guarded(lambda role: role.update(state, min_insync, now), now)
+
+    def _update_flush(self) -> None:
+        """A3: a new replica flushes as it copies."""
+        self.store.flush.eager = self._shared.me in self.state.adding
 
     def configure(self, config: TopicConfig, now: Now) -> None:
         """The topic's configuration is `config` now."""
@@ -186,9 +192,13 @@ class Replica:
         self._shared.out.drops.append(LedPartition(*self.id, self.state.leader_epoch))
 
     def _may_set_aside(self) -> bool:
-        """S5: only once a newer leader epoch shows that nobody counts on this copy; and somebody else has one."""
+        """S5, A9: a damaged log is kept until it has been dropped, and for good if it is the only one."""
+        return self._is_dropped() and not self.state.is_sole_replica(self._shared.me)
+
+    def _is_dropped(self) -> bool:
+        """Whether a newer leader epoch shows that the partition no longer relies on this replica."""
         counted = self._shared.me in self.state.isr or self._shared.me in self.state.elr
-        return self.state.leader_epoch > self._damaged_in and not counted and len(self.state.replicas) > 1
+        return self.state.leader_epoch > self._damaged_in and not counted
 
     def guarded(self, call: Any, now: Now) -> None:
         """`call(role)`: let the role act; damage that it meets is this replica's."""
@@ -234,6 +244,7 @@ class Replica:
             if isinstance(step, SetAside):
                 self.damage = None
                 self.store.replace(result)
+                self._update_flush()
             if self.role is not None:
                 self.guarded(lambda role: role.resume(step, now), now)
             self._rest(now)
@@ -241,6 +252,8 @@ class Replica:
 
     def _read_done(self, step: ReadAhead, result: Any, now: Now) -> None:
         if isinstance(result, CorruptLog):
+            if isinstance(self.role, Leader) and self.role.pusher.pause_copy(step.peer, result, now):
+                return
             self.damaged(result, now)
         elif isinstance(result, FlyqError) and not isinstance(result, OffsetOutOfRange):
             self.store.fail(result)
@@ -270,7 +283,7 @@ class Replica:
         if now.seconds >= self._again_at:
             self._again_at = FOREVER
             self.store.repeat()
-        if self.damage is not None and now.seconds - self._dropped_at >= AGAIN_SECONDS and not self._may_set_aside():
+        if self.damage is not None and now.seconds - self._dropped_at >= AGAIN_SECONDS and not self._is_dropped():
             self._drop(now)
         self._rest(now)
         self.store.flush_if_due(now)

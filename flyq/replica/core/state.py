@@ -7,6 +7,7 @@ import msgspec
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.feature_levels import EVICTION_LEVEL
 from flyq.model.token_bucket import Throttle
+from flyq.replica.core.copying import Copying
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.links import Link
 from flyq.replica.core.outputs import Outbox
@@ -38,6 +39,7 @@ class ReplicationState:
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
+        self.copying = Copying()
 
     def set_image(self, image: MetadataImage) -> None:
         """Apply newer metadata."""

@@ -144,7 +144,10 @@ class Compactor:
         found = [
             partition
             for partition in partitions
-            if partition.config.compacts and len(partition.log.segments) > 1 and partition.id not in self._not_before
+            if partition.config.compacts
+            and len(partition.log.segments) > 1
+            and partition.id not in self._not_before
+            and not partition.is_being_copied
         ]
         if found:
             self._task = self._loop.create_task(self._round(found), name="flyq-compaction")

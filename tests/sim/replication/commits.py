@@ -13,6 +13,7 @@ from flyq.storage.log.log import Log
 from tests.sim.replication.copies import Copies, Shadow, tail
 from tests.sim.replication.folds import Fold
 from tests.sim.replication.ledger import Batch
+from tests.sim.replication.moves import MoveChecks
 
 if TYPE_CHECKING:
     from tests.sim.replication.node import Node
@@ -47,6 +48,7 @@ class Commits(Copies):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self.truths: dict[PartitionId, Truth] = {}
+        self.moves = MoveChecks(world)
 
     def committed(self, outcome: Outcome) -> None:
         """I1, I11: after every command."""
@@ -60,6 +62,7 @@ class Commits(Copies):
             for number, state in enumerate(topic.partitions):
                 if old is None or number >= len(old.partitions) or old.partitions[number] is not state:
                     self._state_changed(state, after.min_insync(state))
+                    self.moves.changed(before, after, state)
                 elif old.configs != topic.configs:
                     self._check_state(state, after.min_insync(state))
         for topic_id, topic in before.topics_by_id.items():

@@ -451,7 +451,7 @@ class Faults:
         for state in self._states():
             if world.oracle.truths[state.id].void:
                 continue
-            if state.leader is None or set(state.isr) != set(state.replicas):
+            if state.leader is None or set(state.isr) != set(state.replicas) or state.reassignment is not None:
                 found.append(state)
                 continue
             ends = set()

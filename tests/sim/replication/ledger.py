@@ -62,6 +62,12 @@ class Ledger:
                 found.append((batch, durable))
         return found
 
+    def deleted(self, node: Node, partition: PartitionId, batches: Iterable[Batch]) -> None:
+        """The log is about to be deleted after a reassignment."""
+        lost = self._lost.setdefault((node.id, partition), {})
+        for batch, durable in self.before(node, partition, batches):
+            lost[batch] = lost.get(batch, False) or durable
+
     def after(
         self, node: Node, partition: PartitionId, before: list[tuple[Batch, bool]], *, prefix: bool = False
     ) -> None:

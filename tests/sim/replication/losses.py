@@ -84,6 +84,16 @@ class Losses(Commits):
         fault()
         self.ledger.after(node, partition, before)
 
+    def deletes(self, node: Node, partition: PartitionId) -> None:
+        """A7: a broker deletes a log only when the committed metadata does not rely on it."""
+        state = self.world.consensus.image.partition(partition)
+        if state is not None and state.recovery_epoch < 0:
+            assert node.id not in state.isr + state.elr, f"A7: {node.id} deletes its replica of {state}"
+        self.world.counts["replica deleted"] += 1
+        self.ledger.deleted(node, partition, self.anywhere(partition))
+        self.forget(node.id, partition)
+        self.shadow(node.id, partition).previous = {}
+
     def died(self, node: Node, power: bool, within: bool) -> None:
         """Remember every copy as it was."""
         assert node.manager is not None

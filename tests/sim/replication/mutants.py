@@ -33,11 +33,11 @@ from flyq.replica.core.store import Store
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.manager import LogManager
-from tests.sim.replication import node, producer_mutants
+from tests.sim.replication import move_mutants, node, producer_mutants
 from tests.sim.replication.run import STEPS, run_seed
 from tests.sim.replication.switched import MUTANTS, Patches, mutant
 
-assert producer_mutants.__doc__  # it registers its own
+assert producer_mutants.__doc__ and move_mutants.__doc__  # they register their own
 
 
 # -- followers ------------------------------------------------------------------------------------------------
@@ -519,7 +519,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
     with switched_off(name):
         for number in range(seeds):
             try:
-                run_seed(first + number, steps_each, raft=False, evict="evict" in name)
+                run_seed(first + number, steps_each, raft=False, evict="evict" in name, moves=name.startswith("a"))
             except AssertionError as error:
                 return number + 1, str(error).partition("\n")[0]
     return None

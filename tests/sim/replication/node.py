@@ -25,6 +25,7 @@ from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.disk_failure import mark_untrusted_replicas
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import Sessions
+from flyq.replica.reconcile import reconcile
 from flyq.replica.steps import perform
 from flyq.storage.datadir.inventory import own_identities
 from flyq.storage.files.file_cache import FileCache
@@ -82,6 +83,7 @@ class Node:
         self.registration: Registration | None = None
         self.queues: dict[PartitionId, deque[Callable[[], None]]] = {}
         self.offline: set[PartitionId] = set()
+        self.moved_away: set[PartitionId] = set()
         self.clean_stop_at: float | None = None
         self._now, self._skew = Now(-1.0, 0), 0
         self.expired_at = 0.0
@@ -159,9 +161,14 @@ class Node:
         self.engine = self.engine_class(shared, self.now())
         self.state = UP
         wanted = self._wanted(image)
-        for identity in self._found():
-            if identity.partition_id not in wanted:
-                manager.remove(identity.partition_id)
+        removable = reconcile(self._found(), manager.logs, image, {}, self.id).delete
+        for partition in [identity.partition_id for identity in self._found()]:
+            if image.partition(partition) is None:
+                manager.remove(partition)
+            elif partition in removable:
+                self._move_away(partition)
+            else:
+                assert partition in wanted, f"A7: {self.id} has no evidence for deleting {partition}"
         flushed = [p for p, log in manager.logs.items() if not is_marked_unflushed(log.config.flush_policy)]
         stale = [p for p in flushed if p in manager.life.unflushed.partitions]
         for partition in stale:
@@ -190,7 +197,7 @@ class Node:
         assert state is not None and self.manager is not None
         if self.id in state.isr or self.id in state.elr:
             return
-        if len(state.replicas) == 1 and not self.world.healing:
+        if state.is_sole_replica(self.id) and not self.world.healing:
             return
         self.world.oracle.takes(self, partition, lambda m=self.manager: m.set_aside(partition))
         self.offline.discard(partition)
@@ -200,12 +207,36 @@ class Node:
     def _create(self, partition: PartitionId, topic: str, config: TopicConfig) -> None:
         identity = PartitionIdentity(CLUSTER, partition.topic_id, topic, partition.partition)
         assert self.manager is not None
+        if not self._is_assigned(partition) or partition in self.manager.logs:
+            return
         try:
             self.manager.create(identity, config)
         except StorageFull:
             self.later(partition, lambda: self._create_again(partition), 0.5)
             return
         self._add(partition, config)
+
+    def _is_assigned(self, partition: PartitionId) -> bool:
+        state = self.image.partition(partition)
+        return state is not None and self.id in state.replicas and partition not in self.moved_away
+
+    def _move_away(self, partition: PartitionId) -> None:
+        self.offline.discard(partition)
+        if partition not in self.moved_away:
+            self.moved_away.add(partition)
+            self.later(partition, lambda: self._delete_moved(partition))
+
+    def _delete_moved(self, partition: PartitionId) -> None:
+        assert self.manager is not None
+        self.world.oracle.deletes(self, partition)
+        try:
+            self.manager.remove(partition)
+        except StorageFull:
+            self.later(partition, lambda: self._delete_moved(partition), 0.5)
+            return
+        self.world.damaged.discard((self.id, partition))
+        self.moved_away.discard(partition)
+        self._create_again(partition)
 
     def _create_again(self, partition: PartitionId) -> None:
         topic = self.image.topic_by_id(partition.topic_id)
@@ -271,7 +302,11 @@ class Node:
             for state in topic.partitions:
                 self.engine.configure(state.id, self._config(topic), self.now())
         for moved in delta.moved:
-            if moved.after.id in self.offline:
+            if self.id not in moved.after.replicas:
+                self._move_away(moved.after.id)
+            elif self.id not in moved.before.replicas:
+                self.later(moved.after.id, lambda p=moved.after.id: self._create_again(p))
+            elif moved.after.id in self.offline:
                 self._replace_damaged(moved.after.id, moved.topic.name, self._config(moved.topic))
         self.flush_outputs()
 
@@ -356,6 +391,9 @@ class Node:
     def sync_done(self, life: int, partition: PartitionId, step: Sync, result: Any) -> None:
         if life != self.life or self.state == DOWN or self.engine is None:
             return
+        replica = self.engine.replicas.get(partition)
+        if replica is not None and replica.store.syncing is not step:
+            return  # the flush of a log that was moved away
         self.engine.step_done(partition, step, result, self.now())
         self.flush_outputs()
 
@@ -447,6 +485,7 @@ class Node:
         self.life += 1
         self.engine = self.sessions = self.registration = self.manager = None
         self.queues = {}
+        self.moved_away = set()
         self.clean_stop_at = None
 
     def log(self, partition: PartitionId) -> Log | None:

@@ -5,6 +5,7 @@
 Every third seed has the real Raft of each broker behind its metadata, the others an ideal log; every fourth has
 compacted topics; in every fourth or so leaders hear acknowledgements that come late (`traps.py`). `--raft`, `--ideal`,
 `--compact` and `--late-acks` choose one for all. `--evict` limits each partition to two producers.
+Every second seed or so reassigns partitions; `--moves` and `--no-moves` choose for all.
 Prints seeds, steps, steps a second and violations; a failing seed with its last events and the command that replays
 it. Exit code 1 if one failed.
 """
@@ -17,6 +18,7 @@ import sys
 
 from tests.sim.replication.compacting import CompactingFaults, CompactingWorld
 from tests.sim.replication.faults import Faults
+from tests.sim.replication.moves import Moves
 from tests.sim.replication.node import Node
 from tests.sim.replication.raft_world import RaftFaults, RaftWorld
 from tests.sim.replication.world import World
@@ -39,10 +41,11 @@ def run_seed(
     compact: bool | None = None,
     late_acks: bool | None = None,
     evict: bool = False,
+    moves: bool | None = False,
 ) -> World:
     """One run, healed at its end. Raises `AssertionError` that says how to replay it. `raft`: real Raft or an ideal
     log, None = by the seed; `compact`: compacted topics (over an ideal log), None = by the seed; `late_acks`: the trap,
-    None = by the seed; `evict`: a producer limit that causes evictions."""
+    None = by the seed; `evict`: a producer limit that causes evictions; `moves`: reassignments, None = by the seed."""
     shape = random.Random(seed)
     brokers = shape.choice((3, 3, 3, 3, 5, 5, 1))
     late_acks = shape.randrange(LATE_ACKS_EVERY) == 0 if late_acks is None else late_acks
@@ -56,6 +59,9 @@ def run_seed(
     faults = faults_class(world)
     if late_acks:
         faults.often(world.traps.late_acks)
+    moves = random.Random(f"moves {seed}").random() < 0.5 if moves is None else moves
+    if moves:
+        Moves(faults).schedule()
     try:
         with world.clients.producers.rules():
             faults.begin()
@@ -67,7 +73,7 @@ def run_seed(
             f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{story}\n"
             f"replay: python -m tests.sim.replication.run --first {seed} --seeds 1 --steps {steps} "
             f"{'--compact' if compact else '--raft' if raft else '--ideal'} --{'' if late_acks else 'no-'}late-acks"
-            f"{' --evict' if evict else ''}"
+            f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves"
         ) from error
     return world
 
@@ -81,8 +87,9 @@ def main() -> int:
     trap = "acknowledgements that come late, in every seed or in none"
     parser.add_argument("--late-acks", action=argparse.BooleanOptionalAction, help=trap)
     parser.add_argument("--evict", action="store_true", help="evict producers in every seed")
+    parser.add_argument("--moves", action=argparse.BooleanOptionalAction, help="reassignments in every seed or in none")
     options = parser.parse_args()
-    chosen = {name: getattr(options, name) for name in ("raft", "compact", "late_acks", "evict")}
+    chosen = {name: getattr(options, name) for name in ("raft", "compact", "late_acks", "evict", "moves")}
     return run_seeds(options, lambda seed: run_seed(seed, options.steps, **chosen))
 
 

@@ -1,0 +1,55 @@
+"""The throttles and overall progress of a broker's pushes to new replicas (A8)."""
+
+from __future__ import annotations
+
+from weakref import WeakValueDictionary
+
+from flyq.model.limits import KIB
+from flyq.model.token_bucket import Throttle
+
+STALLED_SECONDS = 60.0
+"""A copy is reported as stuck when no new replica has reduced its lag for this long."""
+BURST_SECONDS = 0.06
+"""The unused rate that may be saved up. It covers the time between two attempts to push."""
+THROTTLED_PUSH_BYTES = 128 * KIB
+"""Small pushes keep the event loop and the peer connection free for producers."""
+
+
+class Copying:
+    """Progress is tracked per broker, because a partition may wait long for its share of a throttle or connection."""
+
+    def __init__(self) -> None:
+        self.gained_at = float("-inf")
+        """When a new replica last reached its lowest lag so far."""
+        self._throttles: WeakValueDictionary[int, Throttle] = WeakValueDictionary()
+
+    def throttle(self, rate: int) -> Throttle:
+        """Return the throttle shared by all reassignments of `rate` bytes per second."""
+        return self._throttles.setdefault(rate, Throttle(rate, int(rate * BURST_SECONDS)))
+
+
+class Copy:
+    """The leader's state for one new replica, in addition to its `Progress`."""
+
+    def __init__(self, shared: Copying, log_end: int, now: float) -> None:
+        self.flush_target = log_end
+        """A3: the offset that the replica must have flushed before it joins the ISR."""
+        self.throttle: Throttle | None = None
+        self.error = ""
+        """A9: why the leader cannot read what the replica needs next."""
+        self._shared = shared
+        self._started_at = now
+        self._lowest_lag = float("inf")
+
+    def acknowledged(self, lag: int, now: float) -> None:
+        """Record the lag of a replica that is outside the quorum."""
+        if lag < self._lowest_lag:
+            self._lowest_lag, self._shared.gained_at = lag, now
+
+    def problem(self, now: float) -> str:
+        """Return why the copy is stuck, or an empty string."""
+        seconds = now - max(self._started_at, self._shared.gained_at)
+        if self.error or seconds < STALLED_SECONDS:
+            return self.error
+        hint = "; the throttle may be below the produce rate" if self.throttle is not None else ""
+        return f"its lag has not fallen for {seconds:.0f} s{hint}"
