@@ -10,7 +10,7 @@
 #   make chaos            inject faults into three brokers under load            MINUTES=10 SEED=
 #   make powercut         cut the whole cluster's power repeatedly               CUTS=50
 #   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
-#   make bench            compare FlyQ with other systems and update docs/benchmarks
+#   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--full
 #   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
@@ -86,8 +86,7 @@ corrupt: $(VENV)/.installed-test
 	$(PY) -m tests.chaos corrupt --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 bench: $(VENV)/.installed-test
-	$(PY) -m bench --others --nodes both $(ARGS)
-	$(if $(ARGS),,$(PY) -m bench --markdown)
+	$(PY) -m bench.headline $(ARGS)
 
 bench-compare: $(VENV)/.installed-test
 	$(PY) -m bench.compare_commits $(BASE) $(if $(HEAD),--head $(HEAD)) $(if $(RUNS),--runs $(RUNS)) $(ARGS)

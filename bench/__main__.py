@@ -1,4 +1,4 @@
-"""`python -m bench`: measure, print a table, write bench/results/latest.json."""
+"""`python -m bench`: component workloads and other systems. `bench.headline` is the main benchmark."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import compare, targets
+from bench import compare
 from bench.machine import describe_machine, describe_versions
 from bench.options import Options
-from bench.pages import write_pages
 from bench.pool import BrokerPool
 from bench.rows import (
     CLUSTER_WORKLOADS,
@@ -30,7 +29,6 @@ from bench.rows import (
     BadResults,
     Document,
     Row,
-    parse_document,
     write_document,
 )
 from bench.runner import LEFT_OUT, Progress, run_workload
@@ -39,9 +37,6 @@ from bench.table import HEAD, NUMBERS, cells, text_table
 from bench.workloads import PROVIDERS
 from flyq.cli.common.runtime import loop_factory
 
-HERE = Path(__file__).parent
-LATEST = HERE / "results" / "latest.json"
-DOCS = HERE.parent / "docs" / "benchmarks"
 MIB = 1 << 20
 WITH_TLS_TOO = ("produce-100B", "produce-1KiB", "paced-produce", "memory-idle")
 """Of a whole run with `--peer-tls both`; a workload that is asked for by name is always measured both ways."""
@@ -56,29 +51,28 @@ def arguments() -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("workloads", nargs="*", metavar="WORKLOAD", help="workload names or prefixes  [all]")
-    add("--runs", type=_positive(int), help="repetitions of every case  [3]")
-    add("--seconds", type=_positive(float), help="duration of a throughput run  [1]")
+    add("--runs", type=positive(int), help="repetitions of every case  [3]")
+    add("--seconds", type=positive(float), help="duration of a throughput run  [1]")
     add(
         "--records",
-        type=_positive(int),
+        type=positive(int),
         default=0,
         help="records per run, instead of a duration  [depends on workload]",
     )
-    add("--partitions", type=_positive(int), default=6, help="partitions per topic in throughput runs  [6]")
+    add("--partitions", type=positive(int), default=6, help="partitions per topic in throughput runs  [6]")
     add("--nodes", choices=("1", "3", "both"), default="1", help="brokers: 1 is `flyq dev`, 3 a cluster  [1]")
     add("--peer-tls", choices=("off", "on", "both"), default="both", help="use TLS between brokers  [both]")
     add("--others", action="store_true", help=f"also measure {', '.join(OTHERS)}; downloaded if needed")
     add("--system", action="append", choices=SYSTEMS, help="system to measure; repeatable  [flyq and limit]")
     add("--large", action="store_true", help="also measure recovery with 10 GiB of sealed segments (needs 25 GiB)")
     add("--folder", type=Path, help="data directory, on the disk to measure  [temporary]")
-    add("--output", type=Path, default=LATEST, help="results file  [bench/results/latest.json]")
+    add("--output", type=Path, help="also write the results to this JSON file")
     add("--quick", action="store_true", help="run a short smoke test; the figures are not meaningful")
     add("--quiet", action="store_true", help="do not print progress")
-    add("--markdown", action="store_true", help="only regenerate docs/benchmarks from saved results")
     return parser
 
 
-def _positive(kind: Callable[[str], int | float]) -> Callable[[str], int | float]:
+def positive(kind: Callable[[str], int | float]) -> Callable[[str], int | float]:
     def number(text: str) -> int | float:
         value = kind(text)
         if not 0 < value < 1e12:
@@ -159,7 +153,7 @@ async def measure(
     return rows, failed
 
 
-def command_line(argv: Sequence[str]) -> str:
+def command_line(argv: Sequence[str], module: str = "bench") -> str:
     """What was measured, without where files of this machine lay: those are nobody else's."""
     words = iter(argv)
     kept = []
@@ -168,16 +162,13 @@ def command_line(argv: Sequence[str]) -> str:
             next(words, None)
         elif not word.startswith(("--output=", "--folder=")):
             kept.append(word)
-    return " ".join(["python", "-m", "bench", *kept])
+    return " ".join(["python", "-m", module, *kept])
 
 
 def main(argv: Sequence[str]) -> int:
     """Returns the exit status: 1 when a workload failed, 2 for a wrong call or results that cannot be used."""
     given = arguments().parse_args(argv)
     try:
-        if given.markdown:
-            print(*write_pages(parse_document(given.output.read_bytes()), DOCS), sep="\n")
-            return 0
         rows, failed = run(given, command_line(argv))
     except (BadResults, OSError) as error:
         print(f"bench: {error}", file=sys.stderr)
@@ -185,9 +176,6 @@ def main(argv: Sequence[str]) -> int:
     print(text_table(HEAD, [cells(row) for row in rows], NUMBERS))
     if beside := compare.comparison(rows):
         print("\n" + text_table(compare.HEAD, beside, compare.NUMBERS))
-    if not given.quick and (standing := targets.standing(rows)):
-        print("\n" + text_table(targets.HEAD, standing, targets.NUMBERS))
-    print(f"\nwritten to {given.output}")
     if failed:
         print(f"bench: these failed and have no rows: {', '.join(failed)}", file=sys.stderr)
     return 1 if failed else 0
@@ -205,12 +193,14 @@ def run(given: argparse.Namespace, command: str) -> tuple[list[Row], list[str]]:
             print(line, file=sys.stderr, flush=True)
 
     def keep(rows: list[Row]) -> None:
+        if given.output is None:
+            return
         about = machine | {"minutes": round((time.monotonic() - begin) / 60, 1), "left_out": left_out}
         others = versions_of({row.system for row in rows})
         write_document(given.output, Document(about, versions | others, command, rows))
 
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=given.folder) as folder:
-        _keep_bytecode(Path(folder))
+        keep_bytecode(Path(folder))
         options = make_options(given, Path(folder))
         machine, versions, begin = describe_machine(options.folder), describe_versions(), time.monotonic()
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
@@ -219,7 +209,7 @@ def run(given: argparse.Namespace, command: str) -> tuple[list[Row], list[str]]:
     return rows, failed
 
 
-def _keep_bytecode(folder: Path) -> None:
+def keep_bytecode(folder: Path) -> None:
     """Brokers start from compiled modules, as they do where FlyQ is installed, whatever this process was told."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ.setdefault("PYTHONPYCACHEPREFIX", str(folder / "bytecode"))

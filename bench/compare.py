@@ -1,6 +1,6 @@
 """FlyQ beside the other systems: a line for each of their figures, with FlyQ's figure for the same work and the ratio.
 
-The same work means the same workload, number of nodes, of partitions and of connections, metric and durability, and a
+The same work means the same workload, number of nodes and of connections, metric and durability, and a
 call of the same kind: `send_many` stands beside calls that take a list of records, `send_nowait` beside calls for each
 record.
 """
@@ -16,12 +16,12 @@ from bench.table import number, system_name
 
 HEAD = (
     "workload", "metric", "durability", "system", "setting", "client",
-    "median", "min - max", "FlyQ", "min - max", "FlyQ / it",
+    "median", "min - max", "FlyQ", "min - max", "ratio",
 )  # fmt: skip
 NUMBERS = {6, 7, 8, 9, 10}
 STRENGTH = ("-", "memory", "os", "interval", "fsync")
 """Durabilities, each promising more than the one before."""
-MANY = re.compile(r"\d+ (partitions|connections)")
+MANY = re.compile(r"\d+ connections")
 TAKES_LISTS = ("produce_batch", "send_batch")
 """Calls of other clients."""
 
@@ -48,7 +48,7 @@ def counterpart(row: Row, rows: Sequence[Row]) -> Row | None:
 
 
 def many(row: Row) -> str:
-    """Of what there are many: `100 partitions`, `200 connections`; else empty."""
+    """Of what there are many: `200 connections`; else empty."""
     found = MANY.search(row.client)
     return found[0] if found else ""
 

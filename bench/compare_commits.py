@@ -21,7 +21,7 @@ from bench.sides import CannotCompare, Side, make_side
 from bench.table import number, text_table
 from bench.turns import FEWEST, Turn, Verdict, judge
 
-HEAD = ("benchmark", "base", "head", "unit", "head / base", "between", "", "one round")
+HEAD = ("benchmark", "base", "head", "unit", "head / base", "interval", "", "one round")
 NUMBERS = {1, 2, 4}
 MORE_IS_BETTER = ("records/s", "MB/s")
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

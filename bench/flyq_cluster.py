@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
-import os
 import sys
 import tempfile
 import time
@@ -14,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from bench.flyq_server import FlyqServer, running
+from bench.flyq_server import FlyqServer, broker_environment, running
 from bench.options import Options
 from bench.process import Child, cpu_seconds, memory_mib
 from deploy.cluster_help import free_ports
@@ -33,9 +32,12 @@ _PAUSE = 0.02
 class FlyqCluster:
     """Running brokers, numbered from 1. `address` names all of them."""
 
-    def __init__(self, folder: Path, size: int, peer_tls: bool) -> None:
+    def __init__(self, folder: Path, size: int, peer_tls: bool, kafka: bool = False, accelerator: bool = True) -> None:
         self.folder = folder
-        ports = free_ports(3 * size)
+        ports = free_ports(4 * size)
+        self._kafka_ports = dict(enumerate(ports[3 * size :], 1)) if kafka else {}
+        self.kafka_address = ",".join(f"127.0.0.1:{port}" for port in self._kafka_ports.values())
+        self._accelerator = accelerator
         each = [":".join(map(str, ports[at : at + 3])) for at in range(0, 3 * size, 3)]
         plan = make_plan([f"{n}@127.0.0.1:{p}" for n, p in enumerate(each, 1)], peer_tls=peer_tls, security=False)
         write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
@@ -45,8 +47,8 @@ class FlyqCluster:
 
     async def launch(self, *, apart: bool = False) -> None:
         """Execute all brokers; do not wait for them. `apart`: see `Child.start`."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
         for broker in self.brokers:
+            environment = broker_environment(self._kafka_ports.get(broker, 0), self._accelerator)
             config = str(self.folder / str(broker) / "flyq.toml")
             log = self.folder / f"{broker}.log"
             command = (sys.executable, "-m", "flyq", "serve", "-c", config)
@@ -138,7 +140,9 @@ async def first_record(address: str, topic: str, replicas: int) -> None:
 async def made(options: Options) -> AsyncIterator[FlyqCluster]:
     """A new cluster that nobody has started; what runs at the end is ended, and the data removed."""
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder, ignore_cleanup_errors=True) as folder:
-        cluster = FlyqCluster(Path(folder), options.nodes, options.peer_tls)
+        cluster = FlyqCluster(
+            Path(folder), options.nodes, options.peer_tls, options.kafka_listener, options.accelerator
+        )
         try:
             yield cluster
         except BaseException:

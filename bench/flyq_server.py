@@ -11,6 +11,7 @@ from pathlib import Path
 
 from bench.options import Options
 from bench.process import Child, cpu_seconds, memory_mib
+from deploy.cluster_help import free_ports
 
 READY = "FlyQ is ready at "
 _START_SECONDS = 120.0
@@ -22,14 +23,18 @@ class FlyqServer:
     def __init__(self, child: Child, address: str, data_dir: Path) -> None:
         self._child = child
         self.address = address
+        self.kafka_address = ""
         self.data_dir = data_dir
 
     @classmethod
-    async def start(cls, data_dir: Path, port: int = 0) -> FlyqServer:
+    async def start(cls, data_dir: Path, port: int = 0, kafka_port: int = 0, accelerator: bool = True) -> FlyqServer:
         """Start `flyq dev` on a port of 127.0.0.1 (0 = any free one) and wait until it says that it is ready. Raises
         `RuntimeError` with what it said instead."""
-        child = await _execute(data_dir, port)
-        return cls(child, await child.line(READY, _START_SECONDS), data_dir)
+        child = await _execute(data_dir, port, broker_environment(kafka_port, accelerator))
+        server = cls(child, await child.line(READY, _START_SECONDS), data_dir)
+        if kafka_port:
+            server.kafka_address = f"127.0.0.1:{kafka_port}"
+        return server
 
     @property
     def pid(self) -> int:
@@ -66,11 +71,20 @@ class FlyqServer:
     async def crash(self) -> None:
         """Kill it and execute it again at the same address; do not wait for it."""
         await self._child.kill()
-        self._child = await _execute(self.data_dir, int(self.address.rpartition(":")[2]))
+        self._child = await _execute(self.data_dir, int(self.address.rpartition(":")[2]), broker_environment())
 
 
-async def _execute(data_dir: Path, port: int) -> Child:
+def broker_environment(kafka_port: int = 0, accelerator: bool = True) -> dict[str, str]:
+    """Return this process's environment without broker settings, plus a Kafka listener if a port is given."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
+    if kafka_port:
+        environment |= {"FLYQ_KAFKA__ENABLED": "true", "FLYQ_KAFKA__PORT": str(kafka_port)}
+    if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if accelerator else "1":
+        environment["FLYQ_NO_EXTENSIONS"] = disabled
+    return environment
+
+
+async def _execute(data_dir: Path, port: int, environment: dict[str, str]) -> Child:
     command = (sys.executable, "-m", "flyq", "dev", "--port", str(port), "--data-dir", str(data_dir))
     return await Child.start(*command, log=data_dir.parent / f"{data_dir.name}.log", environment=environment)
 
@@ -79,7 +93,8 @@ async def _execute(data_dir: Path, port: int) -> Child:
 async def running(options: Options, port: int = 0) -> AsyncIterator[FlyqServer]:
     """A broker on an empty data folder that is removed at the end."""
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder, ignore_cleanup_errors=True) as folder:
-        server = await FlyqServer.start(Path(folder) / "data", port)
+        kafka_port = free_ports(1)[0] if options.kafka_listener else 0
+        server = await FlyqServer.start(Path(folder) / "data", port, kafka_port, options.accelerator)
         try:
             yield server
         except BaseException:

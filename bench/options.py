@@ -30,6 +30,8 @@ class Options(NamedTuple):
     quick: bool = False
     nodes: int = 1
     peer_tls: bool = False
+    kafka_listener: bool = False
+    accelerator: bool = True
     shared: BrokerPool | None = None
     kept: BrokerPool | None = None
 

@@ -12,7 +12,7 @@ import msgspec
 
 ON_KEPT_BROKERS = (
     "produce-100B", "produce-1KiB", "produce-16KiB", "consume-100B", "consume-1KiB", "consume-16KiB",
-    "paced-produce", "paced-end-to-end", "cpu-produce", "cpu-consume", "connections", "partitions",
+    "paced-produce", "paced-end-to-end", "cpu-produce", "cpu-consume", "connections",
 )  # fmt: skip
 """Workloads through which the brokers of other systems run on."""
 _OF_ANY_SIZE = (
@@ -87,7 +87,7 @@ class Row(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`bench/results/latest.json`."""
+    """The contents of the `--output` file."""
 
     machine: dict[str, Any]
     versions: dict[str, str]

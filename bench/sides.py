@@ -49,6 +49,7 @@ class Side(NamedTuple):
         scratch.mkdir(exist_ok=True)
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST_"))}
         environment |= {"PYTHONPATH": str(self.folder), "TMPDIR": str(scratch)}
+        environment["FLYQ_NO_EXTENSIONS"] = "1"  # an extracted commit has no compiled modules
         with (self.folder / "printed").open("wb") as output:
             process = subprocess.Popen(
                 [sys.executable, *arguments],
@@ -89,7 +90,7 @@ def make_side(folder: Path, commit: str | None) -> Side:
         shutil.copytree(ROOT / "flyq", folder / "flyq", ignore=shutil.ignore_patterns("__pycache__"))
     else:
         name = _git("rev-parse", "--verify", "--short=12", f"{commit}^{{commit}}").decode().strip()
-        _extract(name, folder, "flyq")
+        extract(name, folder, "flyq")
     shutil.copytree(ROOT / "bench", folder / "bench", ignore=shutil.ignore_patterns("__pycache__", "results"))
     shutil.copy(ROOT / "pyproject.toml", folder)
     side = Side(name, folder)
@@ -100,11 +101,11 @@ def make_side(folder: Path, commit: str | None) -> Side:
             return side
     reason = side.printed().rpartition("\n")[2]
     shutil.rmtree(folder / "bench")
-    _extract(name, folder, "bench", "pyproject.toml")
+    extract(name, folder, "bench", "pyproject.toml")
     return side._replace(note=f"{name} uses its own bench/, because the working tree's fails to import there: {reason}")
 
 
-def _extract(commit: str, folder: Path, *paths: str) -> None:
+def extract(commit: str, folder: Path, *paths: str) -> None:
     with tarfile.open(fileobj=io.BytesIO(_git("archive", "--format=tar", commit, *paths))) as archive:
         archive.extractall(folder, filter="data")
 

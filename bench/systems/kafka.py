@@ -44,6 +44,9 @@ def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> st
         "share.coordinator.state.topic.replication.factor": nodes,
         "share.coordinator.state.topic.min.isr": min(nodes, 2),
         "min.insync.replicas": min(nodes, 2),
+        "group.initial.rebalance.delay.ms": 0,
+        "log.initial.task.delay.ms": 0,  # these two free a deleted topic's disk space before the next run
+        "log.segment.delete.delay.ms": 100,
     }
     return "".join(f"{name}={value}\n" for name, value in lines.items())
 

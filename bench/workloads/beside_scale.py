@@ -1,4 +1,4 @@
-"""Other systems with many partitions and many connections, as `bench.workloads.scale` measures FlyQ."""
+"""Other systems with many connections, as `bench.workloads.scale` measures FlyQ."""
 
 from __future__ import annotations
 
@@ -7,36 +7,12 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 from bench.options import Options
-from bench.payload import SHAPES
 from bench.rows import Figure, Key
 from bench.runner import Case
 from bench.stats import throughput
 from bench.systems.system import Client, System, Write
-from bench.workloads.beside import attempt, brokers, clients_of, produce_anew, providers
+from bench.workloads.beside import attempt, brokers, clients_of, providers
 from bench.workloads.scale import CONNECTIONS, SHORT, write_on_all
-
-PARTITIONS = 100
-
-
-@asynccontextmanager
-async def partition_cases(kind: type[System], options: Options) -> AsyncIterator[list[Case]]:
-    """The call of each client that takes lists, where it has one."""
-    shape = SHAPES["100B"]
-    systems = await brokers(kind, options)
-    yield [
-        Case(
-            Key(
-                "partitions", kind.name, f"{client.name} {client.writes[-1]}, {PARTITIONS} partitions",
-                options.nodes, "all", durability,
-            ),
-            attempt(
-                functools.partial(produce_anew, system, durability, client, client.writes[-1], shape, PARTITIONS)
-            ),
-            system.warm_up("produce"),
-        )
-        for durability, system in systems.items()
-        for client in clients_of(kind, options)
-    ]  # fmt: skip
 
 
 @asynccontextmanager
@@ -69,4 +45,4 @@ async def connection_cases(kind: type[System], options: Options) -> AsyncIterato
     ]  # fmt: skip
 
 
-PROVIDERS = providers({"partitions": partition_cases, "connections": connection_cases})
+PROVIDERS = providers({"connections": connection_cases})

@@ -1,8 +1,4 @@
-"""partitions: producing as in produce-100B with `send_many`, to a topic of 10, 100 and 1,000 partitions. connections: 4
-and 200 clients of this process, each with a connection of its own and one list of 100 records of 100 B under way.
-
-In `partitions` each batch goes to the next partition; a connection keeps to one.
-"""
+"""connections: 4 and 200 clients in this process, each with one list of 100 records of 100 B in flight."""
 
 from __future__ import annotations
 
@@ -13,17 +9,16 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 
 from bench.flyq_cluster import running_system
 from bench.options import Options, Stop
-from bench.payload import SHAPES, Shape, value_lists
+from bench.payload import Shape, value_lists
 from bench.rows import Figure, Key
 from bench.runner import Case, Provider
 from bench.stats import throughput
 from bench.systems.system import Write
-from bench.workloads.produce import check_count, produce_once
+from bench.workloads.produce import check_count
 from bench.workloads.topics import DURABILITY_POLICIES, new_topic
 from flyq.client.api import connect
 from flyq.model.errors import FlyqError
 
-PARTITIONS = (10, 100, 1000)
 CONNECTIONS = (4, 200)
 SHORT = Shape("100B", 100, 100)
 """What a connection has under way."""
@@ -32,22 +27,6 @@ SHORT = Shape("100B", 100, 100)
 def few(counts: tuple[int, ...], options: Options) -> tuple[int, ...]:
     """A quick run takes the smallest alone."""
     return counts[:1] if options.quick else counts
-
-
-@asynccontextmanager
-async def partition_cases(options: Options) -> AsyncIterator[list[Case]]:
-    """Both durabilities."""
-    async with running_system(options) as server:
-        yield [
-            Case(
-                Key("partitions", "flyq", options.client(f"send_many, {count} partitions"), options.nodes, "all", how),
-                functools.partial(
-                    produce_once, server.address, SHAPES["100B"], "send_many", how, options._replace(partitions=count)
-                ),
-            )
-            for how in DURABILITY_POLICIES
-            for count in few(PARTITIONS, options)
-        ]
 
 
 async def write_on_all(
@@ -118,4 +97,4 @@ async def connection_cases(options: Options) -> AsyncIterator[list[Case]]:
         ]
 
 
-PROVIDERS = [Provider("partitions", "flyq", partition_cases), Provider("connections", "flyq", connection_cases)]
+PROVIDERS = [Provider("connections", "flyq", connection_cases)]

@@ -4,8 +4,6 @@ when a system cannot be had."""
 from __future__ import annotations
 
 import asyncio
-import re
-import shutil
 import socket
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -15,14 +13,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench import compare, targets
-from bench.__main__ import LATEST
+from bench import compare
 from bench.limit_replica import Majority
 from bench.limit_server import ACK_BYTES
 from bench.options import Options, Stop
-from bench.pages import write_pages
 from bench.rows import OTHERS as OTHER_NAMES
-from bench.rows import BadResults, Document, Figure, Key, Row, check_row, make_rows, parse_document
+from bench.rows import Figure, Key, Row, check_row, make_rows
 from bench.runner import Case, Unavailable, interleave
 from bench.systems import OTHERS
 from bench.systems.confluent import ConfluentClient
@@ -32,8 +28,6 @@ from bench.systems.programs import cached, need_program, run
 from bench.systems.system import Done, Send, Topic, prepared
 from bench.workloads.outage import time_without_service
 from bench.workloads.paced import paced
-
-ROOT = Path(__file__).parents[2]
 
 
 def row(system: str, client: str, durability: str, value: float, workload: str = "produce-1KiB") -> Row:
@@ -65,7 +59,7 @@ def test_the_same_work_stands_side_by_side(system: str, client: str, durability:
     [line] = compare.comparison([*OWN, row(system, client, durability, 100.0)])
     found = dict(zip(compare.HEAD, line, strict=True))
     assert (found["system"], found["client"], found["durability"]) == (system, client, shown)
-    assert found["FlyQ / it"] == ratio
+    assert found["ratio"] == ratio
     assert found["setting"] == OTHERS[system].settings[durability]
 
 
@@ -74,61 +68,13 @@ def test_less_durability_is_never_set_against_more_of_another() -> None:
     assert compare.comparison([*OWN[:2], row("kafka", "aiokafka send", "fsync", 100.0)]) == []
 
 
-def test_many_partitions_stand_beside_as_many() -> None:
-    own = [row("flyq", f"send_many, {count} partitions", "os", 1.0 * count, "partitions") for count in (10, 100, 1000)]
-    other = row("kafka", "aiokafka send_batch, 100 partitions", "os", 50.0, "partitions")
+def test_many_connections_stand_beside_as_many() -> None:
+    own = [
+        row("flyq", f"send_many, {count} connections", "os", 1.0 * count, "connections") for count in (10, 100, 1000)
+    ]
+    other = row("kafka", "aiokafka send_batch, 100 connections", "os", 50.0, "connections")
     [line] = compare.comparison([*own, other])
     assert line[-1] == "2.00"
-
-
-def test_a_target_is_held_against_the_fastest_call_of_the_same_durability() -> None:
-    rows = [
-        row("flyq", "send_many", "os", 900.0, "produce-100B"),
-        row("flyq", "send_nowait", "os", 899.0, "produce-100B"),
-        row("flyq", "send_many", "fsync", 900.0, "produce-100B"),
-        row("kafka", "confluent-kafka produce", "os", 300.0, "produce-100B"),
-        row("kafka", "confluent-kafka produce_batch", "os", 100.0, "produce-100B"),
-    ]
-    assert [(line[0], line[2], line[4], line[-1]) for line in targets.standing(rows)] == [
-        ("produce 100B, send_many / Kafka", "os", "300", "met"),
-        ("produce 100B, send_nowait / Kafka", "os", "300", "MISSED"),
-    ]
-
-
-def test_of_latencies_the_lowest_is_the_one_to_beat() -> None:
-    figures = {"flyq": 2.0, "kafka": 4.0, "nats": 1.0, "limit": 0.1}
-    rows = [
-        Row("paced-produce", who, "c", 3, "all", "os", "p99", "ms", ms, ms / 2, ms, 3) for who, ms in figures.items()
-    ]
-    [line] = targets.standing(rows)
-    assert line[-4:] == ("2.00", "1.00 - 4.00", "<= 1", "MISSED")
-
-
-@pytest.fixture
-def docs(tmp_path: Path) -> Path:
-    (tmp_path / "images").mkdir()
-    for page in (ROOT / "docs" / "benchmarks").glob("*.md"):
-        shutil.copy(page, tmp_path)
-    return tmp_path
-
-
-def test_results_go_into_their_places_in_the_documentation(docs: Path) -> None:
-    rows = [
-        row("flyq", "send_nowait", "os", 1_234_568.0, "produce-100B"),
-        row("kafka", "confluent-kafka <produce>", "os", 308_642.0, "produce-100B"),
-    ]
-    machine = parse_document(LATEST.read_bytes()).machine | {"left_out": ["start x1: nats is left out: no Go"]}
-    document = Document(machine, {"kafka": "4"}, "python -m bench", rows)
-    main, results, picture = write_pages(document, docs)
-    assert "| 4.00 | 4.00 - 4.00 | >= 3 | met |" in main.read_text()
-    assert f"(images/{picture.name})" in main.read_text()
-    for part in ("| flyq | send_nowait | all | os | records/s | 1,234,568 |", "| 4.00 |", "kafka 4", "- no Go (start"):
-        assert part in results.read_text()
-    own, other = map(float, re.findall(r'width="([0-9.]+)" height="12"', picture.read_text()))
-    assert own / other == pytest.approx(4, rel=0.01) and "&lt;produce&gt;" in picture.read_text()
-    main.write_text("no place")
-    with pytest.raises(BadResults):
-        write_pages(document, docs)
 
 
 def test_what_a_full_buffer_of_librdkafka_refused_is_sent_once(tmp_path: Path) -> None:

@@ -1,0 +1,185 @@
+"""The rows to measure and the targets that compare them."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+from collections.abc import Iterator, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from bench.headline.records import SHAPES
+from flyq import Client
+
+KAFKA_CLIENTS = ("confluent", "aiokafka")
+
+
+class Setup(NamedTuple):
+    """The cluster, topic and records of a row."""
+
+    nodes: int = 1
+    durability: str = "os"
+    partitions: int = 12
+    shape: str = "standard"
+
+    def __str__(self) -> str:
+        return f"{self.nodes}n-{self.durability}-{self.partitions}p-{self.shape}".removesuffix("-standard")
+
+
+class Row(NamedTuple):
+    """One measurement. The action `cross` consumes what the other kind of client produced."""
+
+    setup: Setup
+    action: str
+    system: str
+    client: str = ""
+
+    def __str__(self) -> str:
+        return "/".join(map(str, self)).rstrip("/")
+
+    @property
+    def source(self) -> Row:
+        """The row that writes this row's topic."""
+        if self.action not in ("consume", "cross"):
+            return self
+        if self.action == "cross":
+            return self._replace(action="produce", client="send" if self.client in KAFKA_CLIENTS else "confluent")
+        return self._replace(action="produce", client=self.client if self.client in KAFKA_CLIENTS else "send")
+
+
+class Target(NamedTuple):
+    """A bound on the ratio of a row's metric to a constant, or to the best of other rows. None only compares."""
+
+    section: str
+    label: str
+    row: Row
+    reference: tuple[Row, ...] | float
+    bound: float | None
+    metric: str = "rate"
+
+    @property
+    def rows(self) -> tuple[Row, ...]:
+        return (self.row, *self.reference) if isinstance(self.reference, tuple) else (self.row,)
+
+
+NATIVE = "FlyQ's client against Kafka with confluent-kafka"
+PURE = "Without the accelerator, against Kafka with aiokafka"
+PARTITIONS = "Many partitions, against FlyQ with 12"
+LISTENER = "confluent-kafka on FlyQ, against confluent-kafka on Kafka"
+FORMATS = "Reading the other record format, against the client's own"
+LATENCY = "Latency at 1,000 records/s"
+RESOURCES = "Broker overhead, memory and startup"
+SECTIONS = (NATIVE, PURE, PARTITIONS, LISTENER, FORMATS, LATENCY, RESOURCES)
+
+_CALLS = {
+    "send": ("produce", "`await send`", 3.0),
+    "send_many": ("produce", "`send_many`, 50 in flight", 3.0),
+    "serial-send_many": ("produce", "`send_many`, one in flight", 3.0),
+    "sync-send": ("produce", "sync `send`", 3.0),
+    "async-for": ("consume", "`async for`", 2.0),
+    "sync-for": ("consume", "sync `for`", 2.0),
+    "run": ("consume", "`run`, key order", 0.5),
+}
+_BASIC = ("send", "async-for")
+
+
+def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
+    headline = setup == Setup(setup.nodes, setup.durability)
+    for client in _CALLS if headline or full else _BASIC:
+        action, label, bound = _CALLS[client]
+        if not full and action == "consume" and setup.durability == "fsync":
+            continue
+        if not full and client == "serial-send_many" and setup != Setup():
+            continue
+        row, kafka = Row(setup, action, "flyq", client), Row(setup, action, "kafka", "confluent")
+        yield Target(NATIVE, label, row, (kafka,), bound if headline else None)
+        if client not in _BASIC:
+            continue
+        if headline or full:
+            yield Target(LISTENER, action, kafka._replace(system="flyq"), (kafka,), 1 if headline else None)
+        if setup == Setup() or (headline and full):
+            yield Target(PURE, label, row._replace(system="pure"), (kafka._replace(client="aiokafka"),), 1)
+        if share := {120: 0.8, 1000: 0.5}.get(setup.partitions):
+            yield Target(PARTITIONS, label, row, (row._replace(setup=setup._replace(partitions=12)),), share)
+
+
+def _formats() -> Iterator[Target]:
+    for client, label in (("async-for", "`async for`"), ("confluent", "confluent-kafka")):
+        cross, same = Row(Setup(), "cross", "flyq", client), Row(Setup(), "consume", "flyq", client)
+        yield Target(FORMATS, label, cross, (same,), 0.5)
+        yield Target(FORMATS, f"{label}: another client's p99", cross, (same,), 2, "p99")
+
+
+def _latency(setup: Setup) -> Iterator[Target]:
+    for action, label in (("paced-produce", "acknowledgement"), ("paced-end-to-end", "end to end")):
+        row = Row(setup, action, "flyq")
+        peers = (row._replace(system="kafka"), row._replace(system="nats"))
+        yield Target(LATENCY, f"{label}, median / best peer", row, peers, 1.25, "p50")
+        yield Target(LATENCY, f"{label}, p99 / FlyQ 0.1.0", row, (row._replace(system="release"),), 1, "p99")
+
+
+def _resources() -> Iterator[Target]:
+    alone = Row(Setup(partitions=1), "broker-16KiB", "flyq")
+    yield Target(RESOURCES, "broker alone, 16 KiB / baseline", alone, (alone._replace(system="limit"),), 0.5)
+    producer, consumer = inspect.signature(Client.producer).parameters, inspect.signature(Client.consumer).parameters
+    buffers = {
+        "produce": producer["buffer_memory"].default,
+        "consume": consumer["prefetch_bytes"].default + consumer["fetch_max_bytes"].default,
+    }
+    for client in ("send", "sync-send", "async-for", "sync-for"):
+        action, label, _ = _CALLS[client]
+        row = Row(Setup(), action, "flyq", client)
+        yield Target(RESOURCES, f"{label}, memory growth / buffer settings", row, buffers[action] / 2**20, 1, "memory")
+    for nodes in (1, 3):
+        row = Row(Setup(nodes, partitions=1), "start", "flyq")
+        yield Target(RESOURCES, "idle broker memory / limit", row, 70, 1, "memory")
+        yield Target(RESOURCES, "idle broker memory / Kafka", row, (row._replace(system="kafka"),), None, "memory")
+        yield Target(RESOURCES, "startup / Kafka", row, (row._replace(system="kafka"),), None, "seconds")
+
+
+def make_targets(full: bool) -> list[Target]:
+    """Return the targets of the default run, or of the full matrix."""
+    bases = [Setup(*each) for each in itertools.product((1, 3), ("os", "fsync"))]
+    setups = list(bases)
+    for base in bases if full else bases[:1]:
+        setups += [base._replace(partitions=count) for count in (120, 1000)]
+        setups += [base._replace(shape=shape) for shape in (SHAPES if full else ("mixed",)) if shape != base.shape]
+    paced = [base._replace(partitions=1) for base in bases if full or base.durability == "os"]
+    return [
+        *(target for setup in setups for target in _throughput(setup, full)),
+        *_formats(),
+        *(target for setup in paced for target in _latency(setup)),
+        *_resources(),
+    ]
+
+
+def select(targets: Sequence[Target], patterns: Sequence[str], references: bool = True) -> list[Row]:
+    """Return the rows whose names contain a glob pattern, and the rows that they are compared with.
+
+    Raises:
+        ValueError: A pattern matches no row.
+    """
+    rows = list(dict.fromkeys(row for target in targets for row in target.rows))
+    chosen: set[Row] = set()
+    for pattern in patterns or ("",):
+        if not (matches := {row for row in rows if fnmatchcase(f"{row}$", f"*{pattern}*")}):
+            raise ValueError(f"no row matches {pattern!r}; see --list")
+        chosen |= matches
+    while references and (more := {row for each in targets if each.row in chosen for row in each.rows} - chosen):
+        chosen |= more
+    return [row for row in rows if row in chosen]
+
+
+def schedule(rows: Sequence[Row], runs: int) -> list[tuple[Row, ...]]:
+    """Return groups of rows in running order: every group once, then the repetitions, the headline's first.
+
+    A group holds rows that are compared with each other, so repeating whole groups interleaves them.
+    """
+    groups: dict[tuple[Setup, str], tuple[Row, ...]] = {}
+    for row in rows:
+        kind = "pure" if row.system == "pure" or row.client == "aiokafka" else row.source.action
+        groups[row.setup, kind] = (*groups.get((row.setup, kind), ()), row)
+    headline = [group for (setup, kind), group in groups.items() if (setup, kind) == (Setup(setup.nodes), "produce")]
+    others = [group for group in groups.values() if group not in headline]
+    repeated = [group for group in others if group[0].action != "start"]
+    return [*headline, *others, *headline * (runs - 1), *repeated * (runs - 1)]
