@@ -1,6 +1,6 @@
 """Partitioners, selected by name in the topic configuration or the producer settings.
 
-A key's partition is its unsigned CRC-32C modulo the partition count, so that producers in any language agree.
+By default, a key's partition is its unsigned CRC-32C modulo the partition count. Kafka clients use other hashes.
 Test vectors (key, hash, partition out of 6):
 
     b""            0x00000000  0
@@ -11,7 +11,10 @@ Test vectors (key, hash, partition out of 6):
 
 from __future__ import annotations
 
+import struct
+import zlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import repeat
 from operator import mod
 from random import Random
@@ -19,6 +22,7 @@ from typing import Protocol, TypeAlias
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.host import accelerator
 from flyq.model.registry import Registry
 
 
@@ -104,7 +108,43 @@ class RoundRobin(KeyHash):
         return [self.for_keyless(count) for _ in keys]
 
 
+def python_murmur2(key: bytes) -> int:
+    """Return the 32-bit MurmurHash2 of `key` with Kafka's seed, without its sign bit."""
+    factor, mask = 0x5BD1E995, 0xFFFFFFFF
+    words, rest = divmod(len(key), 4)
+    state = 0x9747B28C ^ len(key)
+    for word in struct.unpack_from(f"<{words}I", key):
+        mixed = word * factor & mask
+        state = (state * factor ^ (mixed ^ mixed >> 24) * factor) & mask
+    if rest:
+        state = (state ^ int.from_bytes(key[-rest:], "little")) * factor & mask
+    state = (state ^ state >> 13) * factor & mask
+    return (state ^ state >> 15) & 0x7FFFFFFF
+
+
+if accelerator.ENABLED:
+    from flyq.client._murmur2 import murmur2
+else:
+    murmur2 = python_murmur2
+
+
+class KafkaKeyHash(StickyKeyHash):
+    """Assigns keys with the hash function of a Kafka client."""
+
+    def __init__(self, hash_key: Callable[[bytes], int], random: Random) -> None:
+        super().__init__(random)
+        self._hash = hash_key
+
+    def for_key(self, key: bytes, count: int) -> int:
+        return self._hash(key) % count
+
+    def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
+        return list(map(mod, map(self._hash, keys), repeat(count)))
+
+
 DEFAULT_PARTITIONER = "sticky-key-hash"
 PARTITIONERS.register(DEFAULT_PARTITIONER, StickyKeyHash)
 PARTITIONERS.register("key-hash", KeyHash)
 PARTITIONERS.register("round-robin", RoundRobin)
+PARTITIONERS.register("kafka-murmur2", partial(KafkaKeyHash, murmur2))
+PARTITIONERS.register("kafka-crc32", partial(KafkaKeyHash, zlib.crc32))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import repeat
 
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
@@ -13,6 +14,9 @@ from flyq.records.body import Columns, decode_body
 from flyq.records.compression import decompress
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, MAGIC, BatchHeader, check_batch
 from flyq.records.message import StoredRecord
+
+if accelerator.ENABLED:
+    from flyq.records import _transcode
 
 
 def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
@@ -38,7 +42,7 @@ def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
         if header.magic == MAGIC:
             columns = decode_body(body, header.record_count)
         else:
-            columns = kafka_body.decode_body(body, header.record_count, header.last_offset_delta)
+            columns = _decode_kafka_body(body, header.record_count, header.last_offset_delta)
     except (CorruptBatch, UnsupportedCodec) as error:
         message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
         raise type(error)(message, where) from None
@@ -48,6 +52,11 @@ def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
     elif len(columns.offsets) and not 0 <= columns.offsets[0] <= columns.offsets[-1] <= header.last_offset_delta:
         raise CorruptBatch(f"batch at offset {header.base_offset} contains offsets beyond its last offset", where)
     return columns
+
+
+def _decode_kafka_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
+    native = _transcode.to_native(body, count, last_offset_delta, 0) if accelerator.ENABLED else None
+    return kafka_body.decode_body(body, count, last_offset_delta) if native is None else decode_body(native, count)
 
 
 def record_offsets(header: BatchHeader, columns: Columns) -> Sequence[int]:
@@ -121,7 +130,7 @@ def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
                 record_offsets(header, columns), record_timestamps(header, columns), strict=False
             ):
                 if found >= offset:
-                    return timestamp, found + 1
+                    return timestamp if timestamp >= 0 else header.max_timestamp, found + 1
         offset = max(offset, header.next_offset)
         at += header.size
     return None, offset

@@ -2,7 +2,7 @@
 
 A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the partitions in
 turn, using a worker for cold reads. With too little data it sleeps, without polling, until a high watermark advances, a
-partition fails or the time is up. Buffers are returned without copying.
+partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format.
 
 Memory is bounded: a response exceeds `max_bytes` by at most one batch; a sleeping fetch holds no data and reads it
 again; fetches that wake together read in turn, after earlier responses are sent; and while slow clients exhaust the
@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from flyq.broker.services.context import LogContext, Read, ServedPartition
+from flyq.broker.services.converter import RESPONSE_BYTES, ConvertedRead, Converter
 from flyq.broker.services.partition_errors import refusal
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
@@ -47,6 +48,7 @@ class FetchHandler:
         self._context = context
         self._partitions = context.partitions
         self._metrics = context.metrics
+        self.converter = Converter(lambda: context.answer_allowance())
         self.sleeping: set[WaitingFetch] = set()
         self._awake: deque[WaitingFetch] = deque()
         self._pump: asyncio.Handle | None = None
@@ -55,6 +57,7 @@ class FetchHandler:
         """Answer everybody who sleeps, with nothing: there is another broker, or a next start."""
         for fetch in list(self.sleeping):
             fetch.answer_empty()
+        self.converter.stop()
 
     def is_pressed(self) -> bool:
         """Too many bytes wait for peers who do not read: no more are added."""
@@ -93,8 +96,9 @@ class FetchHandler:
         """The hot path, and the way to the general one when it takes more than a look into memory."""
         try:
             partition = self.partition(wanted)
-            result = partition.read(
-                wanted.offset, min(max_bytes, wanted.max_bytes), wanted.leader_epoch, wanted.last_epoch
+            room = min(max_bytes, wanted.max_bytes)
+            result = self.converter.read(
+                partition, wanted.offset, room, wanted.leader_epoch, wanted.last_epoch, message.formats
             )
         except FlyqError as error:
             return Reply(FetchResponse([self.failed(wanted, error)]))
@@ -145,7 +149,9 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
                 raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             found: list[Buffer] = []
             if left > 0:
-                found = await partition.read_backwards(wanted.offset, min(left, wanted.max_bytes), wanted.leader_epoch)
+                room = min(left, wanted.max_bytes)
+                found = await partition.read_backwards(wanted.offset, room, wanted.leader_epoch)
+                found = await handler.converter.backwards(partition.id, found, wanted.offset, room, message.formats)
             size = sum(map(len, found))
             results.append(handler.found(wanted, partition, size))
         except FlyqError as error:
@@ -176,6 +182,7 @@ class WaitingFetch:
     def __init__(self, handler: FetchHandler, message: FetchRequest, max_bytes: int) -> None:
         self._handler = handler
         self._slots = [_Slot(wanted) for wanted in message.partitions]
+        self._formats = message.formats
         self._max_bytes = max_bytes
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
         self._loop = asyncio.get_running_loop()
@@ -269,7 +276,9 @@ class WaitingFetch:
         if partition is None or slot.error is not None or (room <= 0 and slot.size):
             return None
         epoch = slot.wanted.last_epoch if not slot.size else NO_EPOCH
-        return partition.read(slot.next_offset, max(room, 0), slot.wanted.leader_epoch, epoch)
+        return self._handler.converter.read(
+            partition, slot.next_offset, max(room, 0), slot.wanted.leader_epoch, epoch, self._formats
+        )
 
     def _room(self, slot: _Slot) -> int:
         return min(slot.wanted.max_bytes - slot.size, self._max_bytes - self._total)
@@ -304,6 +313,10 @@ class WaitingFetch:
             slot.size += size
             slot.next_offset = result.next_offset
             self._total += size
+            if isinstance(result, ConvertedRead):
+                # Respond early instead of holding this data while waiting for a thread.
+                limit = self._min_bytes if self._handler.converter.is_busy else RESPONSE_BYTES
+                self._max_bytes = min(self._max_bytes, limit)
 
     def _fail(self, slot: _Slot, error: FlyqError) -> None:
         slot.error = error

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.converter import Converter
 from flyq.broker.services.list_offsets import check_epoch
 from flyq.broker.services.partition_errors import refusal
 from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, NotAvailable, UnknownIndex
@@ -23,7 +24,8 @@ _PRESSED = 64 * KIB
 class LookupHandler:
     """A coroutine: a look-up reads from disk."""
 
-    def __init__(self, context: LogContext) -> None:
+    def __init__(self, context: LogContext, converter: Converter) -> None:
+        self._converter = converter
         self._context = context
         self._metrics = context.metrics
 
@@ -73,6 +75,7 @@ class LookupHandler:
             MAX_LOOKUP_SCAN_BYTES,
         )
         found = await secondary.look_up(partition_id, query)
+        found = await self._converter.lookup(partition_id, found, query, message.formats)
         self._metrics.topic(partition.topic).sent_bytes.value += sum(map(len, found.batches))
         return found
 

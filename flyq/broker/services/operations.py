@@ -93,7 +93,7 @@ _DECLARED = (
         acl.per_partition(Operation.DESCRIBE, m.OffsetResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
-        "lookup", lk.LookupRequest, lk.LookupResponse, lambda d: LookupHandler(d.logs),
+        "lookup", lk.LookupRequest, lk.LookupResponse, lambda d: LookupHandler(d.logs, d.fetch.converter),
         acl.per_partition(Operation.READ, lk.LookupResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(

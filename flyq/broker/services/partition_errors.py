@@ -25,6 +25,8 @@ def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqErro
     """The error as the client should get it, by the metadata that is known here now."""
     if not isinstance(error, NotLeader | CorruptLog | StorageFailed):
         return error
+    if error.details.get("conversion"):  # the log is intact, and every replica has the same batch
+        return error
     image = context.image()
     state = image.partition(partition_id)
     if state is None:

@@ -127,6 +127,12 @@ def explained(error: FlyqError) -> str:
     "-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True, help="Compression codec."
 )
 @click.option(
+    "--partitioner",
+    default="",
+    metavar="NAME",
+    help="Use this partitioner instead of the topic's, for example kafka-murmur2.",
+)
+@click.option(
     "--acks",
     type=click.Choice(("0", "1", "all")),
     default="all",
@@ -156,6 +162,7 @@ def produce(
     input_file: str | None,
     as_text: bool,
     compression: str,
+    partitioner: str,
     acks: str,
     count: int | None,
     rate: str | None,
@@ -183,7 +190,7 @@ def produce(
     )  # fmt: skip
     for number, line in enumerate(job.messages, 1):
         _message(job, number, line)  # mistakes are told before anything is sent
-    settings = {"acks": acks, "compression": compression}
+    settings = {"acks": acks, "compression": compression, "partitioner": partitioner}
     ended_by: FlyqError | None = None
     with Progress("produced", enabled=not no_progress and not messages) as counter:
         outcome = Outcome(counter)

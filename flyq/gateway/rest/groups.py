@@ -21,6 +21,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages.history import GroupTrend
 from flyq.model.names import group_text
 from flyq.protocol import apis
+from flyq.records.header import ALL_FORMATS
 from flyq.records.reader import first_timestamp
 
 AT_ONCE = 16
@@ -143,7 +144,9 @@ class RestGroups:
         offset, lag = entry.offset, None
         for _ in range(MOST_HOLES):
             wanted = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
-            found, data = await self._ask(request, apis.FETCH, m.FetchRequest([wanted], 0), m.FetchResponse)
+            found, data = await self._ask(
+                request, apis.FETCH, m.FetchRequest([wanted], 0, formats=ALL_FORMATS), m.FetchResponse
+            )
             result = found.partitions[0]
             if result.error == OffsetOutOfRange.code:
                 details = result.details or {}

@@ -15,6 +15,7 @@ from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest, LookupResponse
 from flyq.protocol import apis
+from flyq.records.header import ALL_FORMATS
 from flyq.records.json_form import json_bytes, json_headers
 from flyq.records.reader import read_records
 
@@ -84,7 +85,7 @@ def _template(query: Any) -> LookupRequest:
     limit = query.get("limit", "100")
     if not (limit.isascii() and limit.isdigit() and len(limit) < 6 and 1 <= int(limit) <= MAX_LOOKUP_HITS):
         raise InvalidRequest(f"`limit` must be a number from 1 to {MAX_LOOKUP_HITS}")
-    return LookupRequest([], field, data, prefix, order == "newest", int(limit))
+    return LookupRequest([], field, data, prefix, order == "newest", int(limit), formats=ALL_FORMATS)
 
 
 def _cursor(text: str, numbers: list[int]) -> tuple[int, int]:

@@ -22,6 +22,7 @@ from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
 from flyq.model.times import parse_time_ms
 from flyq.protocol import apis
+from flyq.records.header import ALL_FORMATS
 
 MOST_RECORDS = 500
 MOST_PARTITIONS = 64
@@ -109,7 +110,7 @@ class RestRecords:
 
     async def _fetch(self, request: web.Request, place: _ReadRange, offset: int, *, backwards: bool = False) -> Buffer:
         part = m.FetchPartition(place.topic_id, place.partition, offset, _READ_BYTES)
-        fetch = m.FetchRequest([part], 0, backwards=backwards)
+        fetch = m.FetchRequest([part], 0, backwards=backwards, formats=ALL_FORMATS)
         found, data = await self._ask(request, apis.FETCH, fetch, m.FetchResponse)
         result = found.partitions[0]
         if result.error:

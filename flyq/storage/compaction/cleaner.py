@@ -14,7 +14,7 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, StorageFull, UnsupportedCodec
-from flyq.records.header import MAGIC, BatchHeader
+from flyq.records.header import BatchHeader
 from flyq.records.reader import decode_columns, record_offsets
 from flyq.storage.compaction.key_map import MOST_SPAN, KeyMap, slots_for
 from flyq.storage.compaction.record_filter import CompactionFilter
@@ -235,7 +235,7 @@ class CompactionPass:
 
 def _newest(header: BatchHeader, batch: memoryview) -> dict[bytes, int]:
     """The newest offset of each key of a batch. One that cannot be decoded has none."""
-    if not header.record_count or header.magic != MAGIC:
+    if not header.record_count:
         return {}
     try:
         columns = decode_columns(batch, header)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.builder import hole_batch
-from flyq.records.header import CONTROL, MAGIC, TRANSACTIONAL, BatchHeader
+from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader
 from flyq.records.reader import decode_columns, record_offsets
 from flyq.records.rewrite import emptied_batch, thin_batch
 from flyq.storage.compaction.key_map import KeyMap
@@ -76,7 +76,7 @@ class CompactionFilter:
                 return self._put(header, batch, unchanged=True)
             return self._dig(header)
         self.records_before += header.record_count
-        if header.magic != MAGIC or header.attributes & (CONTROL | TRANSACTIONAL):
+        if header.attributes & (CONTROL | TRANSACTIONAL):
             self.records_after += header.record_count
             return self._put(header, batch, unchanged=True)
         return self._thin(header, batch)
@@ -100,7 +100,7 @@ class CompactionFilter:
         if len(kept) == header.record_count:
             return self._put(header, batch, unchanged=True)
         if kept:
-            thin = thin_batch(header, columns, kept)
+            thin = thin_batch(batch, header, columns, kept)
             return self._put(header, thin, max_timestamp=int.from_bytes(thin[35:43], "big"))
         if self._keeps_header(header):
             return self._put(header, emptied_batch(header))

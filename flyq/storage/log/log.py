@@ -999,7 +999,8 @@ class Log:
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
                 if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[COUNT]:
-                    return min(fields[7], dirty[0].since_ms or dirty[0].newest_ms(now_ms))
+                    first = fields[7] if fields[7] >= 0 else fields[8]  # a Kafka record may have no timestamp
+                    return min(first, dirty[0].since_ms or dirty[0].newest_ms(now_ms))
         except (Damage, CorruptLog, FileNotFoundError):
             pass  # whoever compacts, or reads, meets it
         except OSError as error:

@@ -80,7 +80,7 @@ def _thinned(data: bytes) -> None:
         return
     columns = decode_columns(memoryview(data)[: header.size], header)
     kept = range(0, header.record_count, 2)
-    thin = thin_batch(header, columns, kept)
+    thin = thin_batch(data, header, columns, kept)
     assert len(decode_records(thin, check_batch(thin, 0, len(thin)))) == len(kept)
     first_timestamp(thin, header.base_offset)
 

@@ -98,4 +98,4 @@ def test_the_start_is_random_but_repeatable() -> None:
 def test_an_unknown_name_is_told_the_nearest() -> None:
     with pytest.raises(InvalidConfig, match="round-robin"):
         PARTITIONERS.get("roundrobin")
-    assert PARTITIONERS.names() == ["key-hash", "round-robin", "sticky-key-hash"]
+    assert PARTITIONERS.names() == ["kafka-crc32", "kafka-murmur2", "key-hash", "round-robin", "sticky-key-hash"]

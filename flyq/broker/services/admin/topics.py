@@ -54,7 +54,7 @@ DEFAULT_REPLICATION_FACTOR = 3
 
 PARTITIONERS: Registry[str] = Registry("partitioner")
 """Partitioners run in clients; the broker knows their names, so that a topic cannot ask for one that does not exist."""
-for _name in ("sticky-key-hash", "key-hash", "round-robin"):
+for _name in ("sticky-key-hash", "key-hash", "round-robin", "kafka-murmur2", "kafka-crc32"):
     PARTITIONERS.register(_name, _name)
 
 

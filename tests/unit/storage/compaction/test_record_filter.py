@@ -175,7 +175,7 @@ def test_a_thin_batch_keeps_what_others_count_by() -> None:
             codec=codec, base_offset=40, leader_epoch=3, producer=(7, 2, 11),
         )  # fmt: skip
         header = parse_header(data)
-        thin = thin_batch(header, decode_columns(data, header), [1, 2])
+        thin = thin_batch(data, header, decode_columns(data, header), [1, 2])
         new = check_batch(thin, 0, len(thin))
         assert decode_records(thin, new) == [StoredRecord(41, 9, b"b", None, ()), StoredRecord(42, 7, None, b"3", ())]
         assert (new.base_offset, new.last_offset_delta, new.leader_epoch, new.codec) == (40, 2, 3, codec)

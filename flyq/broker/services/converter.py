@@ -1,0 +1,259 @@
+"""Converts the batches of fetch and lookup responses to a format that the client reads.
+
+Cheap conversions run on the event loop, within a budget for each iteration. The others run in threads of their own, so
+that they delay neither the loop nor the broker's other workers. A fetch that must wait for a thread drops what it has
+read and reads it again in its turn. Readers of the same batches share the results through an LRU cache.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from msgspec.structs import replace
+
+from flyq.broker.services.context import Read, ServedPartition
+from flyq.host import accelerator
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
+from flyq.model.ids import PartitionId
+from flyq.model.limits import MIB
+from flyq.records.conversion import Conversion, Part, convert, needs_conversion
+from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
+from flyq.secondary.search import Found, Query
+
+RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
+"""Conversion for one response stops after about this many bytes."""
+CACHE_BYTES = 16 * MIB
+_CACHED_PART_OVERHEAD = 600
+_THREADS = 2
+_JOBS = 4
+"""Jobs that are running, or queued with their data."""
+_WAITING_BYTES = 32 * MIB
+"""Held by backward reads and lookups, which keep their data while they wait."""
+
+# Estimated costs in nanoseconds.
+_INLINE_BUDGET = 500_000
+_BATCH_COST = 10_000
+_BYTE_COST = 2 if accelerator.ENABLED else 200
+
+_Key: TypeAlias = tuple[PartitionId, int, int, int]
+_Batch: TypeAlias = tuple[BatchHeader, memoryview]
+_T = TypeVar("_T")
+
+
+class ConvertedRead(NamedTuple):
+    """Whole batches, and the offset after them."""
+
+    data: Buffer
+    next_offset: int
+
+
+class ConversionCache:
+    """A thread-safe LRU cache that is bounded in bytes."""
+
+    def __init__(self, limit: int = CACHE_BYTES) -> None:
+        self.size = 0
+        self._limit = limit
+        self._entries: OrderedDict[_Key, tuple[Conversion, int]] = OrderedDict()
+        self._lock = threading.Lock()
+
+    def convert(self, partition: PartitionId, batch: Buffer, header: BatchHeader, magic: int) -> Conversion:
+        """Return the cached conversion of a batch, or convert it."""
+        key = partition, header.base_offset, header.leader_epoch, header.crc  # compaction changes only the CRC
+        with self._lock:
+            if key in self._entries:
+                self._entries.move_to_end(key)
+                return self._entries[key][0]
+        conversion = convert(batch, header, magic)
+        size = sum([len(part.data) + _CACHED_PART_OVERHEAD for part in conversion.parts])
+        with self._lock:
+            if size <= self._limit and key not in self._entries:
+                self._entries[key] = conversion, size
+                self.size += size
+                while self.size > self._limit:
+                    self.size -= self._entries.popitem(last=False)[1][1]
+        return conversion
+
+
+class Converter:
+    """A result ends before records that cannot be converted. If they come first, `CorruptLog` is raised."""
+
+    def __init__(self, allowance: Callable[[], int]) -> None:
+        self._allowance = allowance
+        self._cache = ConversionCache()
+        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="flyq-convert")
+        self._jobs = asyncio.Semaphore(_JOBS)
+        self._waiting_bytes = 0
+        self._inline_cost = 0
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Let the threads end after their current jobs."""
+        self._stopped = True
+        self._threads.shutdown(wait=False)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether another job would have to wait."""
+        return self._jobs.locked()
+
+    def read(
+        self,
+        partition: ServedPartition,
+        offset: int,
+        max_bytes: int,
+        leader_epoch: int,
+        last_epoch: int,
+        formats: tuple[int, ...],
+    ) -> Read | asyncio.Future[Any]:
+        """Like `ServedPartition.read`, but return only batches of the given formats."""
+        result = partition.read(offset, max_bytes, leader_epoch, last_epoch)
+        if not isinstance(result, asyncio.Future):
+            if not needs_conversion(result.data, formats):
+                return result
+            if self._fits_inline(result.data):
+                return self._forwards(partition.id, formats, offset, result.data, max_bytes)
+        again = partial(partition.read, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch)
+        work = partial(self._forwards, partition.id, formats, offset)
+        return asyncio.create_task(self._read_later(result, again, work, formats, max_bytes))
+
+    async def backwards(
+        self, partition: PartitionId, found: list[Buffer], before: int, max_bytes: int, formats: tuple[int, ...]
+    ) -> list[Buffer]:
+        """Convert the result of `ServedPartition.read_backwards`, keeping its newest batches."""
+        if not any(needs_conversion(data, formats) for data in found):
+            return found
+
+        def work() -> list[Buffer]:
+            parts = self._parts(partition, reversed(list(_batches(found))), formats, descending=True)
+            taken = _take((part for part in parts if part.base_offset < before), max_bytes)
+            return [part.data for part in reversed(taken)]
+
+        return await self._run_holding(found, work)
+
+    async def lookup(self, partition: PartitionId, found: Found, query: Query, formats: tuple[int, ...]) -> Found:
+        """Convert the batches of a lookup. Matches that no longer fit are left for the next page."""
+        if not any(needs_conversion(data, formats) for data in found.batches):
+            return found
+
+        def has_match(part: Part) -> bool:
+            return any(part.base_offset <= offset < part.next_offset for offset in found.offsets)
+
+        def work() -> Found:
+            parts = self._parts(partition, _batches(found.batches), formats, descending=query.newest_first)
+            taken = _take(filter(has_match, parts), query.max_bytes)
+            covered = range(min(part.base_offset for part in taken), max(part.next_offset for part in taken))
+            offsets = [offset for offset in found.offsets if offset in covered]
+            rest = found.offsets[len(offsets) :]
+            following = rest[0] + int(query.newest_first) if rest else found.next
+            return replace(found, offsets=offsets, batches=[part.data for part in taken], next=following)
+
+        return await self._run_holding(found.batches, work)
+
+    def _fits_inline(self, data: Buffer) -> bool:
+        cost = self._inline_cost + len(data) * _BYTE_COST
+        for _, header in iter_headers(data):
+            cost += _BATCH_COST
+            if header.codec or cost > _INLINE_BUDGET:  # a compressed body may have any size
+                return False
+        if not self._inline_cost:
+            asyncio.get_running_loop().call_soon(self._reset_inline_cost)
+        self._inline_cost = cost
+        return True
+
+    def _reset_inline_cost(self) -> None:
+        self._inline_cost = 0
+
+    async def _read_later(
+        self,
+        result: Read | asyncio.Future[Any] | None,
+        again: Callable[[], Read | asyncio.Future[Any]],
+        work: Callable[[Buffer, int], Read],
+        formats: tuple[int, ...],
+        max_bytes: int,
+    ) -> Read:
+        read: Read | None = await result if isinstance(result, asyncio.Future) else result
+        if read is not None and not needs_conversion(read.data, formats):
+            return read
+        if self.is_busy:
+            read = result = None
+        async with self._jobs:
+            if read is None:
+                result = again()
+                read = await result if isinstance(result, asyncio.Future) else result
+            if not len(read.data):
+                return read
+            return await self._run(partial(work, read.data, min(max_bytes, self._allowance())))
+
+    async def _run_holding(self, held: Sequence[Buffer], work: Callable[[], _T]) -> _T:
+        if self._waiting_bytes >= _WAITING_BYTES:
+            raise BrokerBusy("too many responses are waiting for format conversion; retry with backoff")
+        size = sum(map(len, held))
+        self._waiting_bytes += size
+        try:
+            async with self._jobs:
+                return await self._run(work)
+        finally:
+            self._waiting_bytes -= size
+
+    def _run(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
+        if self._stopped:
+            raise BrokerBusy("the broker is shutting down")
+        return asyncio.get_running_loop().run_in_executor(self._threads, work)
+
+    def _forwards(
+        self, partition: PartitionId, formats: tuple[int, ...], offset: int, data: Buffer, max_bytes: int
+    ) -> ConvertedRead:
+        parts = self._parts(partition, _batches([data]), formats)
+        taken = _take((part for part in parts if part.next_offset > offset), max_bytes)
+        joined = taken[0].data if len(taken) == 1 else b"".join([part.data for part in taken])
+        return ConvertedRead(joined, taken[-1].next_offset)
+
+    def _parts(
+        self, partition: PartitionId, batches: Iterable[_Batch], formats: tuple[int, ...], *, descending: bool = False
+    ) -> Iterator[Part]:
+        """Convert batches as they are consumed, up to `RESPONSE_BYTES` of uncompressed data."""
+        magic = next((magic for magic in ALL_FORMATS if magic in formats), None)
+        if magic is None:
+            raise InvalidRequest(f"formats must include 2 or 3, got {list(formats)}")
+        done = 0
+        for header, batch in batches:
+            if header.magic in formats:
+                yield Part(header.base_offset, header.next_offset, batch)
+                continue
+            parts, size = self._cache.convert(partition, batch, header, magic)
+            yield from reversed(parts) if descending else parts
+            done += size
+            if done >= RESPONSE_BYTES:
+                return
+
+
+def _batches(buffers: Iterable[Buffer]) -> Iterator[_Batch]:
+    for data in buffers:
+        view = memoryview(data)
+        for at, header in iter_headers(view):
+            yield header, view[at : at + header.size]
+
+
+def _take(parts: Iterable[Part], max_bytes: int) -> list[Part]:
+    """Return the leading parts that fit, at least one."""
+    taken: list[Part] = []
+    for part in parts:
+        max_bytes -= len(part.data)
+        if taken and (part.error or max_bytes < 0):
+            break
+        if part.error:
+            # Released clients can skip to `next` after this error class only.
+            raise CorruptLog(
+                f"offsets {part.base_offset} to {part.next_offset - 1} cannot be converted to the client's record "
+                f"format: {part.error}",
+                {"offset": part.base_offset, "next": part.next_offset, "conversion": True},
+            )
+        taken.append(part)
+    return taken

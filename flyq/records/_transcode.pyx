@@ -1,0 +1,375 @@
+# cython: boundscheck=False, wraparound=False
+"""Transcodes plain batch bodies between magic 2 and magic 3 without creating Python objects.
+
+Each function measures its output in one pass and writes it in a second, after `reserve` uninitialized bytes. It returns
+None for a body that is malformed or exceeds a limit; the caller then uses the Python decoders, which name the cause.
+"""
+
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint64_t
+from libc.string cimport memcpy, memset
+
+from flyq.model import limits
+
+cdef int64_t MAX_RECORDS = limits.MAX_RECORDS_PER_BATCH
+cdef int64_t MAX_HEADERS = limits.MAX_HEADERS_PER_RECORD
+cdef int64_t MAX_PAIRS = limits.MAX_HEADER_PAIRS_PER_BATCH
+
+cdef enum:
+    TIMESTAMPS, KEYS, VALUES, HEADERS, OFFSETS, COLUMNS
+
+cdef enum:
+    CBOR_BYTES = 2
+    CBOR_TEXT = 3
+    CBOR_ARRAY = 4
+    CBOR_NULL = 0xF6
+    RELEASE_GIL_BYTES = 256 * 1024  # for less, waiting to get the GIL back costs more than the work
+
+# After an error, a reader is at its end and `failed` stays set.
+cdef struct Reader:
+    const uint8_t* at
+    const uint8_t* end
+    bint failed
+
+# A writer counts every byte, and stores only those within its capacity.
+cdef struct Writer:
+    uint8_t* data
+    int64_t size
+    int64_t capacity
+
+# A size of -1 is null.
+cdef struct Field:
+    const uint8_t* data
+    int64_t size
+
+
+cdef inline int fail(Reader* reader) noexcept nogil:
+    reader.at, reader.failed = reader.end, True
+    return 0
+
+
+cdef inline uint8_t read_byte(Reader* reader) noexcept nogil:
+    if reader.at == reader.end:
+        return fail(reader)
+    reader.at += 1
+    return (reader.at - 1)[0]
+
+
+cdef inline Field read_field(Reader* reader, int64_t size) noexcept nogil:
+    cdef Field field
+    field.data, field.size = reader.at, size
+    if size < -1 or size > reader.end - reader.at:
+        field.size = fail(reader)
+    elif size > 0:
+        reader.at += size
+    return field
+
+
+cdef inline int64_t read_varint(Reader* reader) noexcept nogil:
+    cdef uint64_t byte = read_byte(reader), value = byte & 0x7F
+    cdef int shift = 7
+    while byte & 0x80:
+        byte = read_byte(reader)
+        if shift == 63 and byte > 1:
+            return fail(reader)
+        value |= (byte & 0x7F) << shift
+        shift += 7
+    return <int64_t>(value >> 1) ^ -<int64_t>(value & 1)
+
+
+cdef inline int64_t read_head(Reader* reader, int major) noexcept nogil:
+    """Return the length of a CBOR item, or -1 for null."""
+    cdef uint8_t first = read_byte(reader)
+    cdef uint64_t value = first & 31
+    cdef int _
+    if first == CBOR_NULL:
+        return -1
+    if first >> 5 != major or value > 27:
+        return fail(reader)
+    if value >= 24:
+        value = 0
+        for _ in range(1 << (first & 3)):
+            value = value << 8 | read_byte(reader)
+    if value > <uint64_t>(reader.end - reader.at):
+        return fail(reader)
+    return <int64_t>value
+
+
+cdef inline Field read_string(Reader* reader, int major) noexcept nogil:
+    return read_field(reader, read_head(reader, major))
+
+
+cdef inline uint64_t read_little_endian(Reader* reader, int width) noexcept nogil:
+    cdef Field field = read_field(reader, width)
+    cdef uint64_t value = 0
+    cdef int64_t i
+    for i in range(field.size):
+        value |= <uint64_t>field.data[i] << 8 * i
+    return value
+
+
+cdef inline bint is_utf8(Field text) noexcept nogil:
+    cdef int64_t at = 0
+    cdef int first, following, point, _
+    while at < text.size:
+        first = text.data[at]
+        at += 1
+        if first < 0x80:
+            continue
+        following = 1 + (first >= 0xE0) + (first >= 0xF0)
+        if not 0xC2 <= first <= 0xF4 or following > text.size - at:
+            return False
+        point = first & (0x3F >> following)
+        for _ in range(following):
+            if text.data[at] >> 6 != 2:
+                return False
+            point = point << 6 | text.data[at] & 0x3F
+            at += 1
+        if point < 1 << (5 * following + 1) or 0xD800 <= point <= 0xDFFF or point > 0x10FFFF:  # the first: overlong
+            return False
+    return text.size >= 0
+
+
+cdef inline void put_byte(Writer* writer, uint64_t value) noexcept nogil:
+    if writer.size < writer.capacity:
+        writer.data[writer.size] = <uint8_t>value
+    writer.size += 1
+
+
+cdef inline void put_field(Writer* writer, Field field) noexcept nogil:
+    if field.size > 0:
+        if writer.size + field.size <= writer.capacity:
+            memcpy(writer.data + writer.size, field.data, field.size)
+        writer.size += field.size
+
+
+cdef inline void put_varint(Writer* writer, int64_t number) noexcept nogil:
+    cdef uint64_t value = <uint64_t>number << 1
+    if number < 0:
+        value = ~value
+    while value >= 0x80:
+        put_byte(writer, value | 0x80)
+        value >>= 7
+    put_byte(writer, value)
+
+
+cdef inline void put_sized(Writer* writer, Field field) noexcept nogil:
+    put_varint(writer, field.size)
+    put_field(writer, field)
+
+
+cdef inline void put_head(Writer* writer, int major, int64_t length) noexcept nogil:
+    cdef int scale = (length >> 8 > 0) + (length >> 16 > 0) + (length >> 32 > 0), i
+    if length < 0:
+        put_byte(writer, CBOR_NULL)
+    elif length < 24:
+        put_byte(writer, major << 5 | length)
+    else:
+        put_byte(writer, major << 5 | 24 + scale)
+        for i in range((1 << scale) - 1, -1, -1):
+            put_byte(writer, length >> 8 * i)
+
+
+cdef inline void put_string(Writer* writer, int major, Field field) noexcept nogil:
+    put_head(writer, major, field.size)
+    put_field(writer, field)
+
+
+cdef inline void put_little_endian(Writer* writer, uint64_t value, int width) noexcept nogil:
+    cdef int64_t at = writer.size
+    cdef int i
+    writer.size += width
+    if writer.size <= writer.capacity:
+        for i in range(width):
+            writer.data[at + i] = <uint8_t>(value >> 8 * i)
+
+
+cdef bint write_columns(Reader reader, int64_t count, int64_t last, Writer* columns, bint* present) noexcept nogil:
+    """Write Kafka records as columns, and mark those that cannot be null."""
+    cdef int64_t length, timestamp, offset, headers, previous = -1, pairs = 0, _record, _header
+    cdef const uint8_t* start
+    cdef Field field
+    cdef int column
+    put_head(&columns[TIMESTAMPS], CBOR_BYTES, 8 * count)
+    put_head(&columns[OFFSETS], CBOR_BYTES, 4 * count)
+    for column in range(KEYS, OFFSETS):
+        put_head(&columns[column], CBOR_ARRAY, count)
+    for _record in range(count):
+        length = read_varint(&reader)
+        start = reader.at
+        read_byte(&reader)
+        timestamp = read_varint(&reader)
+        offset = read_varint(&reader)
+        put_little_endian(&columns[TIMESTAMPS], timestamp, 8)
+        put_little_endian(&columns[OFFSETS], offset, 4)
+        field = read_field(&reader, read_varint(&reader))
+        put_string(&columns[KEYS], CBOR_BYTES, field)
+        put_string(&columns[VALUES], CBOR_BYTES, read_field(&reader, read_varint(&reader)))
+        present[TIMESTAMPS] |= timestamp != 0
+        present[KEYS] |= field.size >= 0
+        headers = read_varint(&reader)
+        if not (previous < offset <= last and 0 <= headers <= min(MAX_HEADERS, MAX_PAIRS - pairs)):
+            return False
+        previous = offset
+        pairs += headers
+        put_head(&columns[HEADERS], CBOR_ARRAY, headers if headers else -1)
+        for _header in range(headers):
+            field = read_field(&reader, read_varint(&reader))
+            if not is_utf8(field):
+                return False
+            put_head(&columns[HEADERS], CBOR_ARRAY, 2)
+            put_string(&columns[HEADERS], CBOR_TEXT, field)
+            put_string(&columns[HEADERS], CBOR_BYTES, read_field(&reader, read_varint(&reader)))
+        if reader.failed or reader.at - start != length:
+            return False
+    present[VALUES], present[HEADERS], present[OFFSETS] = True, pairs > 0, count != last + 1
+    return reader.at == reader.end
+
+
+def to_native(const uint8_t[::1] body not None, int32_t count, int32_t last_offset_delta, uint8_t reserve):
+    """Return the magic 3 form of a magic 2 body."""
+    if not (body.shape[0] and 0 < count <= MAX_RECORDS):
+        return None
+    cdef Reader reader = Reader(&body[0], &body[0] + body.shape[0], False)
+    cdef Writer[5] columns
+    cdef bint[5] present
+    cdef bint valid, large = body.shape[0] >= RELEASE_GIL_BYTES
+    cdef int64_t size = reserve + 1
+    cdef int column
+    memset(columns, 0, sizeof(columns))
+    memset(present, 0, sizeof(present))
+    if large:
+        with nogil:
+            valid = write_columns(reader, count, last_offset_delta, columns, present)
+    else:
+        valid = write_columns(reader, count, last_offset_delta, columns, present)
+    if not valid:
+        return None
+    for column in range(COLUMNS):
+        size += columns[column].size if present[column] else 1
+    result = PyByteArray_FromStringAndSize(NULL, size)
+    cdef uint8_t* at = <uint8_t*>PyByteArray_AS_STRING(result) + reserve
+    at[0] = CBOR_ARRAY << 5 | COLUMNS
+    at += 1
+    for column in range(COLUMNS):
+        at[0] = CBOR_NULL
+        size = columns[column].size if present[column] else 0
+        columns[column] = Writer(at, 0, size)
+        at += max(size, 1)
+    if large:
+        with nogil:
+            valid = write_columns(reader, count, last_offset_delta, columns, present)
+    else:
+        valid = write_columns(reader, count, last_offset_delta, columns, present)
+    return result if valid else None
+
+
+cdef inline int64_t copy_headers(Reader* reader, Writer* writer, bint validate) noexcept nogil:
+    """Write one entry of the headers column in Kafka's form, and return its number of headers."""
+    cdef int64_t count = max(read_head(reader, CBOR_ARRAY), 0), _
+    cdef Field name
+    if count > MAX_HEADERS:
+        return fail(reader)
+    put_varint(writer, count)
+    for _ in range(count):
+        if read_byte(reader) != CBOR_ARRAY << 5 | 2:
+            return fail(reader)
+        name = read_string(reader, CBOR_TEXT)
+        if validate and not is_utf8(name):
+            return fail(reader)
+        put_sized(writer, name)
+        put_sized(writer, read_string(reader, CBOR_BYTES))
+    return count
+
+
+cdef bint find_columns(Reader reader, int64_t count, Reader* columns) noexcept nogil:
+    """Validate a magic 3 body and point a reader at the first entry of each column, or at NULL for a null column."""
+    cdef Writer unused = Writer(NULL, 0, 0)
+    cdef int64_t length, pairs = 0, _
+    cdef int column, width
+    if read_byte(&reader) != CBOR_ARRAY << 5 | COLUMNS:
+        return False
+    for column in range(COLUMNS):
+        width = 8 if column == TIMESTAMPS else 4 if column == OFFSETS else 1
+        length = read_head(&reader, CBOR_ARRAY if width == 1 else CBOR_BYTES)
+        columns[column] = reader
+        if length == -1 and column != VALUES:
+            columns[column].at = NULL
+        elif length != width * count:
+            return False
+        elif width > 1:
+            read_field(&reader, length)
+        elif column == HEADERS:
+            for _ in range(count):
+                pairs += copy_headers(&reader, &unused, True)
+        else:
+            for _ in range(count):
+                read_string(&reader, CBOR_BYTES)
+    return not reader.failed and reader.at == reader.end and pairs <= MAX_PAIRS
+
+
+cdef inline void put_record(
+    Writer* writer, int64_t timestamp, int64_t offset, Field key, Field value, Reader* headers
+) noexcept nogil:
+    put_byte(writer, 0)
+    put_varint(writer, timestamp)
+    put_varint(writer, offset)
+    put_sized(writer, key)
+    put_sized(writer, value)
+    if headers.at:
+        copy_headers(headers, writer, False)
+    else:
+        put_byte(writer, 0)
+
+
+cdef bint write_records(const Reader* starts, int64_t count, int64_t last, Writer* writer) noexcept nogil:
+    cdef Reader[5] columns
+    cdef Reader headers
+    cdef Writer measured
+    cdef Field value, key = Field(NULL, -1)
+    cdef int64_t number, offset, timestamp = 0, previous = -1
+    memcpy(columns, starts, sizeof(columns))
+    for number in range(count):
+        offset = <int32_t>read_little_endian(&columns[OFFSETS], 4) if columns[OFFSETS].at else number
+        if not previous < offset <= last:
+            return False
+        previous = offset
+        if columns[TIMESTAMPS].at:
+            timestamp = <int64_t>read_little_endian(&columns[TIMESTAMPS], 8)
+        if columns[KEYS].at:
+            key = read_string(&columns[KEYS], CBOR_BYTES)
+        value = read_string(&columns[VALUES], CBOR_BYTES)
+        headers, measured = columns[HEADERS], Writer(NULL, 0, 0)
+        put_record(&measured, timestamp, offset, key, value, &columns[HEADERS])
+        put_varint(writer, measured.size)
+        if writer.capacity:
+            put_record(writer, timestamp, offset, key, value, &headers)
+        else:
+            writer.size += measured.size
+    return columns[OFFSETS].at != NULL or count == last + 1
+
+
+def to_kafka(const uint8_t[::1] body not None, int32_t count, int32_t last_offset_delta, uint8_t reserve):
+    """Return the magic 2 form of a magic 3 body."""
+    if not (body.shape[0] and 0 < count <= MAX_RECORDS):
+        return None
+    cdef Reader reader = Reader(&body[0], &body[0] + body.shape[0], False)
+    cdef Reader[5] columns
+    cdef Writer writer = Writer(NULL, 0, 0)
+    cdef bint valid, large = body.shape[0] >= RELEASE_GIL_BYTES
+    if large:
+        with nogil:
+            valid = find_columns(reader, count, columns) and write_records(columns, count, last_offset_delta, &writer)
+    else:
+        valid = find_columns(reader, count, columns) and write_records(columns, count, last_offset_delta, &writer)
+    if not valid:
+        return None
+    cdef int64_t size = writer.size
+    result = PyByteArray_FromStringAndSize(NULL, reserve + size)
+    writer = Writer(<uint8_t*>PyByteArray_AS_STRING(result) + reserve, 0, size)
+    if large:
+        with nogil:
+            valid = write_records(columns, count, last_offset_delta, &writer)
+    else:
+        valid = write_records(columns, count, last_offset_delta, &writer)
+    return result if valid else None

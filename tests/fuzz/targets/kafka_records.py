@@ -1,0 +1,89 @@
+"""Kafka's record batches, and conversion between the formats."""
+
+from __future__ import annotations
+
+from flyq.host import accelerator
+from flyq.model.errors import CorruptBatch
+from flyq.model.limits import MAX_HEADERS_PER_RECORD, MIB
+from flyq.records import kafka_body, kafka_compression
+from flyq.records.body import decode_body, encode_body
+from flyq.records.compression import plain_size
+from flyq.records.conversion import convert
+from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, check_batch, parse_header
+from flyq.records.reader import decode_columns, decode_records, read_records
+from flyq.records.rewrite import thin_batch
+from flyq.records.validation import check_produced, repair_timestamps
+from tests.fuzz.target import Target
+from tests.fuzz.targets.records import batches, seal_batches
+
+if accelerator.ENABLED:
+    from flyq.records import _transcode
+
+
+def _is_small(data: bytes) -> bool:
+    header = check_batch(data, 0, len(data))
+    stored = data[HEADER_SIZE : header.size]
+    if header.magic == MAGIC:
+        return plain_size(header.codec, stored) < MIB
+    return len(kafka_compression.decompress(header.codec, stored, MIB)) < MIB
+
+
+def _converted(data: bytes) -> None:
+    if not _is_small(data):
+        return
+    header = parse_header(data)
+    parts = convert(data, header, MAGIC + MAGIC_KAFKA - header.magic).parts
+    assert (parts[0].base_offset, parts[-1].next_offset) == (header.base_offset, header.next_offset)
+    try:
+        records = decode_records(data, header)
+    except CorruptBatch:
+        assert all(part.error for part in parts)
+        raise
+    expected = [record for record in records if len(record.headers) <= MAX_HEADERS_PER_RECORD]
+    assert list(read_records(b"".join(part.data for part in parts))) == expected
+
+
+def _produced(data: bytes) -> None:
+    found = check_produced(data, magic=MAGIC_KAFKA)[:1]
+    if _is_small(data):
+        batch = memoryview(bytearray(data))
+        repair_timestamps(batch, found, 1)
+        header = check_batch(batch, 0, len(batch))
+        assert header.max_timestamp >= 0
+        thin = thin_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))
+        assert list(read_records(thin)) == decode_records(batch, header)[::2]
+
+
+def transcoded(data: bytes) -> None:
+    """The input is a record count, a last offset delta and a body. Compiled results must equal those of Python."""
+    if len(data) < 2:
+        return
+    count, last, body = data[0], data[1], data[2:]
+    native = _transcode.to_native(body, count, last, 0) if accelerator.ENABLED else None
+    kafka = _transcode.to_kafka(body, count, last, 0) if accelerator.ENABLED else None
+    try:
+        if data[2:3] == b"\x85":
+            expected = kafka_body.encode_body(decode_body(body, count))
+            assert native is None
+            assert kafka in (None, expected)
+        else:
+            c = kafka_body.decode_body(body, count, last)
+            assert kafka is None
+            assert native in (None, encode_body(c.timestamps, c.keys, c.values, c.headers, c.offsets))
+    except CorruptBatch:
+        assert native is kafka is None
+        raise
+
+
+_KAFKA = [bytes(convert(batch, parse_header(batch), MAGIC_KAFKA).parts[0].data) for batch in batches()]
+BODIES = [
+    bytes([header.record_count, header.last_offset_delta]) + batch[HEADER_SIZE : header.size]
+    for batch in (*_KAFKA, *batches())
+    if not (header := parse_header(batch)).codec and header.record_count
+]
+
+TARGETS = (
+    Target("converted", _converted, _KAFKA + batches(), seal=seal_batches),
+    Target("kafka_produced", _produced, _KAFKA[:5], seal=seal_batches),
+    Target("transcoded", transcoded, BODIES),
+)
