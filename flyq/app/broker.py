@@ -6,6 +6,7 @@ import asyncio
 import logging
 from functools import partial
 from types import TracebackType
+from typing import TYPE_CHECKING
 
 from flyq.app.config import BrokerConfig
 from flyq.app.config_values import is_loopback
@@ -22,6 +23,7 @@ from flyq.host.clock import Clock, SystemClock
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.messages.broker import CertificateInfo
 from flyq.replica.core.state import Limits
@@ -30,6 +32,9 @@ from flyq.replica.maintenance.indexer import IndexerSettings
 from flyq.replica.maintenance.scrubber import ScrubSettings
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.validation.isolation import ValidationSettings
+
+if TYPE_CHECKING:
+    from flyq.kafka.listener import KafkaListener
 
 _log = logging.getLogger("flyq.broker")
 
@@ -47,6 +52,9 @@ class Broker:
         self._advertised = parse_advertised(config.listen.advertise, config.listen.port)
         self._core: BrokerCore | None = None
         self._gateway: Gateway | None = None
+        self._kafka: KafkaListener | None = None
+        self.kafka_address = ""
+        """`host:port` for Kafka clients; empty unless the Kafka listener was started."""
         self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
         self._tls: ClientPortTls | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -99,15 +107,16 @@ class Broker:
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)
             host, port = self._advertised or (self._dialed_host(), 0)
-            await core.start(host, port or self.port)
+            others = await self._listen_for_kafka(core, self._gateway.counts, host) if config.kafka.enabled else None
+            await core.start(host, port or self.port, others)
         except BaseException:
             await self.stop(clean=False)
             raise
 
     async def stop(self, clean: bool = True) -> None:
         """B4 when `clean`; else as fast as is safe. Idempotent."""
-        core, gateway = self._core, self._gateway
-        self._core = self._gateway = None
+        core, gateway, kafka = self._core, self._gateway, self._kafka
+        self._core = self._gateway = self._kafka = None
         if self._watching is not None:
             self._watching.cancel()
         if core is None:
@@ -116,6 +125,8 @@ class Broker:
         try:
             if gateway is not None:
                 await gateway.stop_accepting()
+            if kafka is not None:
+                await kafka.stop_accepting()
             if clean:
                 await core.stop_requests()
             else:
@@ -126,6 +137,8 @@ class Broker:
             finally:
                 if gateway is not None:
                     await gateway.close()
+                if kafka is not None:
+                    await kafka.close()
 
     async def wait_failed(self) -> FlyqError:
         """Returns when the broker must end, with the reason (S3); the caller then stops it, not cleanly."""
@@ -204,6 +217,21 @@ class Broker:
             tls=None if self._tls is None else self._tls.now,
         )
 
+    async def _listen_for_kafka(self, core: BrokerCore, counts: GatewayCounts, host: str) -> dict[str, BrokerEndpoint]:
+        """Open the Kafka port and return the endpoint to register. `host` is the native port's advertised host."""
+        from flyq.kafka.listener import KafkaListener
+        from flyq.kafka.session import ENDPOINT, KafkaBroker, KafkaSettings
+
+        kafka, listen = self._config.kafka, self._config.listen
+        local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
+        settings = KafkaSettings(kafka.auto_create_topics, kafka.num_partitions, local)
+        tls = None if self._tls is None else self._tls.now
+        self._kafka = listener = KafkaListener(KafkaBroker(core, self._config.broker.id, settings), counts, tls)
+        await listener.listen(listen.host, kafka.port)
+        host, port = parse_advertised(kafka.advertise, listener.port, "kafka.advertise") or (host, listener.port)
+        self.kafka_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return {ENDPOINT: BrokerEndpoint(host, port)}
+
     def _dialed_host(self) -> str:
         host = self._config.listen.host
         return "127.0.0.1" if host in _ANY_ADDRESS else host
@@ -213,11 +241,11 @@ def _certificates(peer: PeerCertificateCheck, tls: ClientPortTls | None) -> list
     return peer.describe() if tls is None else [*peer.describe(), tls.describe()]
 
 
-def parse_advertised(text: str, port: int) -> tuple[str, int] | None:
+def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tuple[str, int] | None:
     """`host:port` or `host` (then the port that is listened on). Raises `ConfigError`."""
     if not text:
         return None
     parsed = split_host(text)
     if parsed is None or parsed[1] == 0:
-        raise ConfigError(f"listen.advertise: {text[:100]!r} is not host:port")
+        raise ConfigError(f"{key}: {text[:100]!r} is not host:port")
     return parsed[0], parsed[1] or port

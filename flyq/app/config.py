@@ -39,6 +39,7 @@ from flyq.model.limits import (
     LEAST_COMPACTION_KEY_BYTES,
     MAX_CONNECTIONS,
     MAX_OPEN_SEGMENT_FILES,
+    MAX_PARTITIONS_PER_TOPIC,
     MIB,
 )
 from flyq.model.nearest import did_you_mean
@@ -46,6 +47,7 @@ from flyq.model.text import decode_text
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
 
 DEFAULT_PORT = 7171
+KAFKA_PORT = 9092
 _DAY = 86_400_000
 
 _PREFIX = "FLYQ_"
@@ -74,6 +76,16 @@ class ListenSection(msgspec.Struct, frozen=True):
     principals: tuple[str, ...] = ("CN=*",)
     session_ms: int = 3_600_000
     names: tuple[str, ...] = ()
+
+
+class KafkaSection(msgspec.Struct, frozen=True):
+    """The Kafka listener. It shares the host and the TLS settings of `listen`."""
+
+    enabled: bool = False
+    port: int = KAFKA_PORT
+    advertise: str = ""
+    auto_create_topics: bool = True
+    num_partitions: int = 1
 
 
 class LimitsSection(msgspec.Struct, frozen=True):
@@ -136,6 +148,7 @@ class BrokerConfig(msgspec.Struct, frozen=True):
     telemetry: TelemetrySection = TelemetrySection()
     cluster: ClusterSection = ClusterSection()
     peer: PeerSection = PeerSection()
+    kafka: KafkaSection = KafkaSection()
 
     def check(self) -> None:
         """Raise `ConfigError` for combinations that must not be started."""
@@ -148,6 +161,8 @@ class BrokerConfig(msgspec.Struct, frozen=True):
                 "listen.certificate and listen.key, listen on 127.0.0.1, or pass --insecure (listen.insecure = true) "
                 "on a trusted network"
             )
+        if self.kafka.enabled and self.kafka.port == listen.port != 0:
+            raise ConfigError(f"kafka.port and listen.port are both {listen.port}; Kafka clients need their own port")
         check_cluster(self.broker.id, self.broker.cluster_id, self.cluster, self.peer)
 
     def topic_defaults(self) -> dict[str, str]:
@@ -186,6 +201,15 @@ KEYS: dict[str, Key] = {
         certificate_rules, "rules that map a client certificate to a user; the first match applies"
     ),
     "listen.session_ms": Key(duration(1_000, _DAY), "time after which a connection must reauthenticate"),
+    "kafka.enabled": Key(boolean, "accept Kafka clients on listen.host, with the same TLS settings"),
+    "kafka.port": Key(_PORT, "port for Kafka clients; 0 = any free port"),
+    "kafka.advertise": Key(
+        address, "host:port advertised to Kafka clients; empty = kafka.port on the advertised or listening host"
+    ),
+    "kafka.auto_create_topics": Key(boolean, "create a missing topic when an authorized Kafka client asks for it"),
+    "kafka.num_partitions": Key(
+        integer(1, MAX_PARTITIONS_PER_TOPIC), "partitions of a topic that a Kafka client creates without a count"
+    ),
     "cluster.brokers": Key(
         members,
         "all brokers, including this one, as id@host:peer_port:raft_port; identical on every broker; empty = "
@@ -256,6 +280,7 @@ KEYS: dict[str, Key] = {
 _SECTIONS: dict[str, type[msgspec.Struct]] = {
     "broker": BrokerSection,
     "listen": ListenSection,
+    "kafka": KafkaSection,
     "cluster": ClusterSection,
     "peer": PeerSection,
     "log": TopicConfig,
@@ -335,6 +360,8 @@ def load_config(
 
 
 def _flag(key: str) -> str:
+    if key.startswith("kafka."):
+        return key.removesuffix(".enabled").replace(".", "-")
     return key.partition(".")[2].replace("_", "-").removesuffix("-ms")
 
 

@@ -43,8 +43,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerShuttingDown, FlyqError, NotReady, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.request import ServiceRequest, ServiceResult
-from flyq.net.registry import ConnectionRegistry
-from flyq.protocol.apis import Api
+from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Request, Stages
 from flyq.raft.store.store import check_mode
 from flyq.replica.maintenance.secondary import SecondaryIndexes
@@ -119,7 +118,7 @@ class BrokerCore:
         why = self._control_plane.not_ready() if self._control_plane is not None else ()
         return NotReady(f"the broker is starting: {(*why, 'its logs are being recovered')[0]}; retry shortly")
 
-    def _finished(self, api: Api, seconds: float, error: int, stages: Stages | None) -> None:
+    def _finished(self, api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
         self._counts.request(api.name, seconds, error, stages)
         self._events.request(api, seconds, error)
 
@@ -135,10 +134,11 @@ class BrokerCore:
             lock_with_room, self._fs, self._clock, self._settings, self._room
         )
 
-    async def start(self, host: str, port: int) -> None:
+    async def start(self, host: str, port: int, others: Mapping[str, BrokerEndpoint] | None = None) -> None:
         """B1; returns when requests are served. `host` and `port` are what metadata calls this broker's client address.
-        Raises the reason why it cannot serve; then call `stop(clean=False)`."""
-        work = asyncio.get_running_loop().create_task(self._start(host, port), name="flyq-start")
+        `others` are further listeners. Raises the reason why it cannot serve; then call `stop(clean=False)`."""
+        endpoints = {"client": BrokerEndpoint(host, port), **(others or {})}
+        work = asyncio.get_running_loop().create_task(self._start(endpoints), name="flyq-start")
         try:
             await asyncio.wait((work, self._failed), return_when=asyncio.FIRST_COMPLETED)
             if self.failure is not None:
@@ -148,7 +148,7 @@ class BrokerCore:
             work.cancel()
             await asyncio.gather(work, return_exceptions=True)
 
-    async def _start(self, host: str, port: int) -> None:
+    async def _start(self, endpoints: Mapping[str, BrokerEndpoint]) -> None:
         assert self._logs is not None, "lock comes first"
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -181,7 +181,7 @@ class BrokerCore:
         async with rollback_check(
             self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
         ):
-            lease = await control_plane.join({"client": BrokerEndpoint(host, port)}, settings.rack, report)
+            lease = await control_plane.join(endpoints, settings.rack, report)
         self._security.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
         await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         await self._partitions.context.run(self._logs.clear_lossy)

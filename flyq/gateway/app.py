@@ -25,7 +25,6 @@ from flyq.gateway.rest.topics import Rest
 from flyq.gateway.slow_readers import check_response_budget
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
 from flyq.host.clock import Clock, SystemClock
-from flyq.host.descriptors import descriptor_budget
 from flyq.model.errors import (
     AuthenticationFailed,
     BrokerUnreachable,
@@ -35,7 +34,7 @@ from flyq.model.errors import (
     UnknownApi,
 )
 from flyq.model.limits import KIB
-from flyq.net.listen import close_port, listen_addresses
+from flyq.net.listen import BACKLOG, close_port, open_port
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.authn.logins import Logins
@@ -48,7 +47,6 @@ _log = logging.getLogger("flyq.gateway")
 
 MAX_HTTP_BODY = 64 * KIB
 """Nothing here reads a body; a handler that does must set its own limit."""
-BACKLOG = 1024
 HOME = "/ui/"
 """What people see first after their login."""
 
@@ -93,7 +91,6 @@ class Gateway:
 
     async def listen(self, host: str, port: int) -> None:
         """Start serving. Raises `BrokerUnreachable` when the address cannot be had."""
-        loop = asyncio.get_running_loop()
         self._runner = web.AppRunner(self._application(), access_log=None, handle_signals=False)
         await self._runner.setup()
         http = self._runner.server
@@ -111,14 +108,7 @@ class Gateway:
                 )
                 self.port = acceptor.port
                 return
-            addresses = await listen_addresses(host)
-            # asyncio accepts `backlog` connections at once, before any can be refused. Keep that number small, and
-            # lengthen only the kernel's queue.
-            batch = descriptor_budget().accept_batch
-            self._server = await loop.create_server(connection, addresses, port, backlog=batch, reuse_address=True)
-            for listening in self._server.sockets:
-                with listening.dup() as duplicate:
-                    duplicate.listen(BACKLOG)
+            self._server = await open_port(host, port, connection)
         except OSError as error:
             await self._runner.cleanup()
             self._runner = None

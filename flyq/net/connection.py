@@ -72,11 +72,17 @@ class FrameConnection(asyncio.BufferedProtocol):
             return
         size = sum(map(len, payload))
         head = pack_frame(kind, api_key, version, correlation_id, metadata, size)
+        self.send_buffers([head, *payload])
+
+    def send_buffers(self, buffers: Sequence[Buffer]) -> None:
+        """Queue buffers for sending without copying them."""
+        transport = self._transport
+        if transport is None:
+            return
         if self._joins_writes:
-            transport.writelines([head, *payload])
+            transport.writelines(buffers)
         else:
-            transport.write(head)
-            for buffer in payload:
+            for buffer in buffers:
                 if transport.is_closing():
                     return  # the socket has failed meanwhile: asyncio would log every further write
                 transport.write(buffer)

@@ -6,9 +6,13 @@ import asyncio
 import errno
 import logging
 import socket
+from collections.abc import Callable
+
+from flyq.host.descriptors import descriptor_budget
 
 _log = logging.getLogger("flyq.net")
 
+BACKLOG = 1024
 _UNAVAILABLE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
 
 
@@ -43,6 +47,20 @@ def _has_ipv6(address: tuple[object, ...]) -> bool:
         _log.info("not listening on %s: %s", address[0], error.strerror)
         return False
     return True
+
+
+async def open_port(host: str, port: int, connection: Callable[[], asyncio.BaseProtocol]) -> asyncio.Server:
+    """Listen without TLS on all addresses of `host`. Raises `OSError`."""
+    loop = asyncio.get_running_loop()
+    addresses = await listen_addresses(host)
+    # asyncio accepts `backlog` connections at once, before any can be refused. Keep that number small, and
+    # lengthen only the kernel's queue.
+    batch = descriptor_budget().accept_batch
+    server = await loop.create_server(connection, addresses, port, backlog=batch, reuse_address=True)
+    for listening in server.sockets:
+        with listening.dup() as duplicate:
+            duplicate.listen(BACKLOG)
+    return server
 
 
 async def close_port(server: asyncio.Server) -> None:

@@ -10,7 +10,6 @@ from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, FlyqError, NotAuthorized
 from flyq.model.security import Session
 from flyq.net.throttle import ClientQuota, Meter
-from flyq.protocol.apis import Api
 from flyq.protocol.assembler import FrameAssembler
 from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Handler, Peer, Stages
@@ -72,11 +71,18 @@ class AnonymousSessionPolicy:
         return ""
 
 
-RequestObserver = Callable[[Api, float, int, Stages | None], None]
+class NamedApi(Protocol):
+    """A native or Kafka API."""
+
+    @property
+    def name(self) -> str: ...
+
+
+RequestObserver = Callable[[NamedApi, float, int, Stages | None], None]
 """Told of each finished request: api, seconds since it was received, error code (0 = none), its stages if measured."""
 
 
-def _ignore(api: Api, seconds: float, error: int, stages: Stages | None) -> None:
+def _ignore(api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
     """Nobody watches."""
 
 
@@ -100,7 +106,7 @@ class ConnectionRegistry:
         """Frames that had to wait for memory, and had it then."""
         self.waits = {"memory": 0.0}
         """Seconds that clients were kept waiting, by what they had used up: memory, or a quota."""
-        self._unmeasured: dict[int, int] = {}
+        self._unmeasured: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._closing = False
         self._crowded_since: float | None = None
@@ -139,14 +145,14 @@ class ConnectionRegistry:
             )
         return None
 
-    def stages_of(self, api: Api, received: float) -> Stages | None:
+    def stages_of(self, api: NamedApi, received: float) -> Stages | None:
         """What measures the stages of a request that begins now; None = not this one's. `received` is the stopwatch's
         time."""
-        left = self._unmeasured.get(api.key, 0)
+        left = self._unmeasured.get(api.name, 0)
         if left:
-            self._unmeasured[api.key] = left - 1
+            self._unmeasured[api.name] = left - 1
             return None
-        self._unmeasured[api.key] = MEASURED_EACH - 1
+        self._unmeasured[api.name] = MEASURED_EACH - 1
         stages = Stages(received)
         stages.mark("queue")
         return stages

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from abc import abstractmethod
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import TypeAlias
+from collections.abc import Callable, Container, Sequence
+from typing import Any, TypeAlias
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
@@ -23,7 +24,7 @@ from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.throttle import ConnectionThrottle
-from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, Api, find_api
+from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, GROUP_HEARTBEAT, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.budget import RECEIVE_BUFFER
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_message
@@ -32,8 +33,10 @@ from flyq.protocol.request import Peer, Reply, Request, Stages
 
 _log = logging.getLogger("flyq.net")
 
-_TURN_SECONDS = 0.005
+TURN_SECONDS = 0.005
 """A connection that has piled up requests is served that long, then the others have their turn."""
+
+_UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
 
 _Answer: TypeAlias = "Reply | Exception | None"
 
@@ -68,12 +71,14 @@ class Outbox:
             self._write(b"".join(frames))
 
 
-class ServerConnection(FrameConnection):
-    """One client."""
+class BaseServerConnection(FrameConnection):
+    """Flow control, memory accounting and timeouts for any protocol. API keys in `unthrottled` are never delayed."""
 
-    def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
+    def __init__(
+        self, registry: ConnectionRegistry, peer: Peer, assembler: type[FrameAssembler], unthrottled: Container[int]
+    ) -> None:
         loop = asyncio.get_running_loop()
-        super().__init__(FrameAssembler(shared_receive_buffer(loop), registry.budget))
+        super().__init__(assembler(shared_receive_buffer(loop), registry.budget))
         registry.set_limits(self._assembler, peer, greeted=False)
         self.peer = peer
         self._registry = registry
@@ -89,7 +94,7 @@ class ServerConnection(FrameConnection):
         self._serving = False
         self._failed = False
         self._outbox = Outbox(loop, self._write)
-        self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve)
+        self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve, unthrottled)
 
     # -- bytes in -----------------------------------------------------------------------------------------
 
@@ -181,79 +186,15 @@ class ServerConnection(FrameConnection):
 
     # -- requests -----------------------------------------------------------------------------------------
 
+    @abstractmethod
     def _serve(self) -> None:
-        """Start waiting frames in order, as far as bounds allow."""
-        waiting = self._waiting
-        self._serving = True
-        turn_ends = self._loop.time() + _TURN_SECONDS
-        while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
-            if self._registry.meter is not None and not self._failed and self._throttle.holds(waiting[0]):
-                break
-            frame = waiting.popleft()
-            kind = frame.header.kind
-            if kind == Kind.REQUEST:
-                self._start(frame)
-            elif kind == Kind.HEARTBEAT:
-                self._registry.budget.give(frame.cost)
-                self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), self._serving)
-            else:
-                self._registry.budget.give(frame.cost)
-                self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
-                break
-            if waiting and self._loop.time() > turn_ends:
-                self._loop.call_soon(self._serve)  # other connections first
-                break
-        self._serving = False
-        self._outbox.send()
-        if not self._failed:
-            self._read_or_not()
+        """Start the frames in `_waiting`, counting them in `_in_flight`."""
 
-    def _start(self, frame: Frame) -> None:
-        header, arrived = frame.header, self._arrived
-        self._in_flight += 1
-        api: Api | None = None
-        stages: Stages | None = None
-        try:
-            api = find_api(header.api_key, header.api_version)
-            message = decode_message(api.request, frame.metadata)
-            if self._registry.is_closing:
-                raise BrokerShuttingDown
-            if self._registry.meter is not None:
-                self._throttle.enter(header)
-            stages = self._registry.stages_of(api, arrived)
-            request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
-            result = self._registry.handler(request)
-            if api is API_VERSIONS or api is AUTHENTICATE:
-                self._registry.admit(self._assembler, self.peer)
-        except Exception as error:
-            self._finish(api, frame, arrived, stages, error)
-            if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
-                self.shut_down()  # each guess costs a connection
-            return
-        if result is None or type(result) is Reply:
-            self._finish(api, frame, arrived, stages, result)
-        elif isinstance(result, EagerFuture):
-            result.tell(lambda: self._finish(api, frame, arrived, stages, outcome(result)))
-        else:
-            future = asyncio.ensure_future(result)  # type: ignore[arg-type]
-            future.add_done_callback(lambda done: self._finish(api, frame, arrived, stages, outcome(done)))
+    def _report(self, error: FlyqError) -> None:
+        """Tell the client why the connection is closing, if the protocol can."""
 
-    def _finish(self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _Answer) -> None:
-        """Answer a request and make room for others."""
-        header, cost, code = frame.header, frame.cost, 0
-        if stages is not None:
-            stages.mark("")
-        settled = result.settled if type(result) is Reply else None
-        if type(result) is Reply:
-            try:
-                self._send(header, Kind.RESPONSE, result.message, result.payload)
-            except Exception as error:  # a reply that cannot be encoded is our bug, and the caller still gets an answer
-                code = self._send_error(header, error)
-        elif isinstance(result, Exception):
-            code = self._send_error(header, result)
-        if api is not None:
-            self._registry.observe(api, stopwatch() - arrived, code, stages)
-        self._in_flight -= 1
+    def _release(self, cost: int, settled: asyncio.Future[Any] | None) -> None:
+        """Return the memory of a finished request, and continue with the next one."""
         budget = self._registry.budget
         if settled is None or settled.done():
             budget.give(cost)
@@ -265,19 +206,6 @@ class ServerConnection(FrameConnection):
             # not from inside a handler's own stack: answers that come one after the other would nest. In a shutdown
             # what waits is started too: it gets its answer, if only a refusal (B4)
             self._loop.call_soon(self._serve)
-
-    def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
-        metadata = encode_message(message)
-        if self._registry.meter is not None and (wait_ms := self._throttle.leave(metadata, payload)):
-            metadata = encode_message(message, wait_ms)
-        if payload:
-            self._outbox.send()
-            self.send_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata, payload)
-            if self._writing_paused:
-                self._count_unsent()
-        else:
-            frame = pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata)
-            self._outbox.add(frame, self._serving)
 
     def _write(self, data: bytes) -> None:
         if self._transport is not None and not self.is_closed:
@@ -291,20 +219,13 @@ class ServerConnection(FrameConnection):
         if self._registry.is_closing:
             self._loop.call_later(limits.GOODBYE_TIMEOUT_MS / 1000, self.abort)
 
-    def _send_error(self, header: FrameHeader, error: Exception) -> int:
-        if not isinstance(error, FlyqError):
-            _log.error("request %s from %s failed", header.api_key, self.peer.remote, exc_info=error)
-            error = FlyqError(f"{type(error).__name__}: the broker's log has the details")
-        self._send(header, Kind.ERROR, error_message(error))
-        return error.code
-
     def _fail(self, error: FlyqError) -> None:
         """The peer broke the protocol: say so, then close."""
         _log.info("connection from %s closed: %s", self.peer.remote, error.message)
         self._failed = True
         self._deadlines.ends_at = self._loop.time()
         self._outbox.send()
-        self.send_frame(Kind.ERROR, 0, 0, 0, encode_error(error))
+        self._report(error)
         self._leave()
         self._assembler.close()
         self._drop_waiting()
@@ -374,3 +295,108 @@ class ServerConnection(FrameConnection):
     def _drop_waiting(self) -> None:
         while self._waiting:
             self._registry.budget.give(self._waiting.popleft().cost)
+
+
+class ServerConnection(BaseServerConnection):
+    """A connection that speaks the native protocol."""
+
+    def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
+        super().__init__(registry, peer, FrameAssembler, _UNTHROTTLED)
+
+    def _serve(self) -> None:
+        """Start waiting frames in order, as far as bounds allow."""
+        waiting = self._waiting
+        self._serving = True
+        turn_ends = self._loop.time() + TURN_SECONDS
+        while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+            if self._registry.meter is not None and not self._failed and self._throttle.holds(waiting[0]):
+                break
+            frame = waiting.popleft()
+            kind = frame.header.kind
+            if kind == Kind.REQUEST:
+                self._start(frame)
+            elif kind == Kind.HEARTBEAT:
+                self._registry.budget.give(frame.cost)
+                self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), self._serving)
+            else:
+                self._registry.budget.give(frame.cost)
+                self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
+                break
+            if waiting and self._loop.time() > turn_ends:
+                self._loop.call_soon(self._serve)  # other connections first
+                break
+        self._serving = False
+        self._outbox.send()
+        if not self._failed:
+            self._read_or_not()
+
+    def _start(self, frame: Frame) -> None:
+        header, arrived = frame.header, self._arrived
+        self._in_flight += 1
+        api: Api | None = None
+        stages: Stages | None = None
+        try:
+            api = find_api(header.api_key, header.api_version)
+            message = decode_message(api.request, frame.metadata)
+            if self._registry.is_closing:
+                raise BrokerShuttingDown
+            if self._registry.meter is not None:
+                self._throttle.enter(header)
+            stages = self._registry.stages_of(api, arrived)
+            request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
+            result = self._registry.handler(request)
+            if api is API_VERSIONS or api is AUTHENTICATE:
+                self._registry.admit(self._assembler, self.peer)
+        except Exception as error:
+            self._finish(api, frame, arrived, stages, error)
+            if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
+                self.shut_down()  # each guess costs a connection
+            return
+        if result is None or type(result) is Reply:
+            self._finish(api, frame, arrived, stages, result)
+        elif isinstance(result, EagerFuture):
+            result.tell(lambda: self._finish(api, frame, arrived, stages, outcome(result)))
+        else:
+            future = asyncio.ensure_future(result)  # type: ignore[arg-type]
+            future.add_done_callback(lambda done: self._finish(api, frame, arrived, stages, outcome(done)))
+
+    def _finish(self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _Answer) -> None:
+        """Answer a request and make room for others."""
+        header, cost, code = frame.header, frame.cost, 0
+        if stages is not None:
+            stages.mark("")
+        settled = result.settled if type(result) is Reply else None
+        if type(result) is Reply:
+            try:
+                self._send(header, Kind.RESPONSE, result.message, result.payload)
+            except Exception as error:  # a reply that cannot be encoded is our bug, and the caller still gets an answer
+                code = self._send_error(header, error)
+        elif isinstance(result, Exception):
+            code = self._send_error(header, result)
+        if api is not None:
+            self._registry.observe(api, stopwatch() - arrived, code, stages)
+        self._in_flight -= 1
+        self._release(cost, settled)
+
+    def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
+        metadata = encode_message(message)
+        if self._registry.meter is not None and (wait_ms := self._throttle.leave(metadata, payload)):
+            metadata = encode_message(message, wait_ms)
+        if payload:
+            self._outbox.send()
+            self.send_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata, payload)
+            if self._writing_paused:
+                self._count_unsent()
+        else:
+            frame = pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata)
+            self._outbox.add(frame, self._serving)
+
+    def _send_error(self, header: FrameHeader, error: Exception) -> int:
+        if not isinstance(error, FlyqError):
+            _log.error("request %s from %s failed", header.api_key, self.peer.remote, exc_info=error)
+            error = FlyqError(f"{type(error).__name__}: the broker's log has the details")
+        self._send(header, Kind.ERROR, error_message(error))
+        return error.code
+
+    def _report(self, error: FlyqError) -> None:
+        self.send_frame(Kind.ERROR, 0, 0, 0, encode_error(error))

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Protocol
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
-from flyq.protocol import apis
 from flyq.protocol.assembler import Frame
 from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.protocol.frame import FRAME_SIZE, FrameHeader, Kind
@@ -22,7 +21,6 @@ from flyq.protocol.request import Peer
 HELD_SECONDS = 10.0
 """Clients ask after 15 s without a word whether the broker is there."""
 _LOOK_SECONDS = 1.0
-_PASS = frozenset((apis.API_VERSIONS.key, apis.AUTHENTICATE.key, apis.GROUP_HEARTBEAT.key))
 
 
 class ClientQuota(Protocol):
@@ -56,13 +54,19 @@ class Meter(Protocol):
 class ConnectionThrottle:
     """Of one connection. Call `holds`, `enter` and `leave` only while there are quotas."""
 
-    __slots__ = ("_budget", "_find", "_found", "_go_on", "_loop", "_peer", "_since", "_timer", "rests")
+    __slots__ = ("_budget", "_exempt", "_find", "_found", "_go_on", "_loop", "_peer", "_since", "_timer", "rests")
 
     def __init__(
-        self, find: Callable[[Peer], ClientQuota], peer: Peer, budget: ByteBudget, go_on: Callable[[], None]
+        self,
+        find: Callable[[Peer], ClientQuota],
+        peer: Peer,
+        budget: ByteBudget,
+        go_on: Callable[[], None],
+        exempt: Container[int],
     ) -> None:
         """`find`: see `Meter.payer`. `go_on` is called when requests that were held are worth another look."""
         self._find = find
+        self._exempt = exempt
         self._found: ClientQuota | None = None
         self._peer = peer
         self._budget = budget
@@ -81,7 +85,7 @@ class ConnectionThrottle:
 
     def holds(self, frame: Frame) -> bool:
         """Must it wait, and with it all behind it?"""
-        if self.rests or frame.header.kind != Kind.REQUEST or frame.header.api_key in _PASS:
+        if self.rests or frame.header.kind != Kind.REQUEST or frame.header.api_key in self._exempt:
             return False
         if self._timer is not None:
             return True
@@ -101,13 +105,13 @@ class ConnectionThrottle:
     def enter(self, header: FrameHeader) -> None:
         """A request begins. Raises `BrokerBusy` for one that could not be held any longer."""
         now = self._loop.time()
-        if header.api_key not in _PASS and (debt := self._payer.wait(now)) > 0:
+        if header.api_key not in self._exempt and (debt := self._payer.wait(now)) > 0:
             if not self.rests:
                 self.close()
                 self.rests = True
                 self._timer = self._loop.call_later(min(debt, HELD_SECONDS), self._look)
             raise BrokerBusy(f"quota exceeded; retry in {debt:.1f} s")
-        self._payer.received(FRAME_SIZE + header.body_size, now)
+        self._payer.received(header.size, now)
 
     def leave(self, metadata: bytes, payload: Sequence[Buffer]) -> int:
         """An answer goes out. Returns the milliseconds for which the client should ask nothing."""

@@ -35,7 +35,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 
 class FrameAssembler:
-    """One direction of one connection."""
+    """One direction of one connection. Another frame format overrides `_cut` and `_frame`."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class FrameAssembler:
         end = len(self._rest) + count
         frames: list[Frame] = []
         at, header = self._cut(frames, end)
-        if not at and header is not None and self._taken == FRAME_SIZE + header.body_size:
+        if not at and header is not None and self._taken == header.size:
             self._rest = bytes(self._shared[:end])  # more of a small frame that has its memory
             return frames
         before, self._taken, self._rest = self._taken, 0, b""
@@ -131,7 +131,7 @@ class FrameAssembler:
         shared = self._shared
         while end - at >= FRAME_SIZE:
             header = parse_frame_header(shared, self.max_metadata, self.max_payload, at)
-            size = FRAME_SIZE + header.body_size
+            size = header.size
             if at + size > end:
                 return at, header
             check_frame_crc(shared, header, at)
@@ -147,7 +147,7 @@ class FrameAssembler:
             taken = len(start)
             self._budget.take(taken)
         else:
-            taken = size = FRAME_SIZE + header.body_size
+            taken = size = header.size
             if size - len(start) < _DIRECT and size <= len(self._shared):
                 has_room = self._budget.try_take_little(size)
             elif self._budget.try_take(size):
@@ -171,10 +171,13 @@ class FrameAssembler:
         self._view[: self._filled] = start
 
     def _finish(self, view: memoryview) -> Frame:
-        header, cost = self._header, self._taken
-        assert header is not None
-        check_frame_crc(view, header)
+        assert self._header is not None
+        frame = self._frame(self._header, view)
         self._view = self._header = None
         self._taken = 0
+        return frame
+
+    def _frame(self, header: FrameHeader, view: memoryview) -> Frame:
+        check_frame_crc(view, header)
         body = FRAME_SIZE + header.metadata_size
-        return Frame(header, view[FRAME_SIZE:body], view[body:], cost)
+        return Frame(header, view[FRAME_SIZE:body], view[body:], len(view))

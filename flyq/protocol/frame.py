@@ -56,6 +56,11 @@ class FrameHeader(msgspec.Struct, frozen=True, gc=False):
     crc: int
 
     @property
+    def size(self) -> int:
+        """Bytes of the whole frame."""
+        return FRAME_SIZE + self.metadata_size + self.payload_size
+
+    @property
     def body_size(self) -> int:
         """Bytes behind the header."""
         return self.metadata_size + self.payload_size

@@ -10,8 +10,8 @@ from flyq.metadata.image.delta import Delta, Moved, Placed, delta_between
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.model.messages.history import EventInfo
+from flyq.net.registry import NamedApi
 from flyq.protocol import apis
-from flyq.protocol.apis import Api
 
 ADMIN, LEADERS, REPLICAS, TOPICS = "admin", "leaders", "replicas", "topics"
 DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"
@@ -22,8 +22,8 @@ SLOW_TOGETHER_MS = 10_000
 _NAMED = 5
 _MAY_WAIT = frozenset(
     (
-        apis.FETCH.key, apis.GROUP_HEARTBEAT.key, apis.CREATE_TOPICS.key, apis.DELETE_TOPICS.key,
-        apis.TRANSFER_RAFT.key, apis.VERIFY_INDEXES.key,
+        apis.FETCH.name, apis.GROUP_HEARTBEAT.name, apis.CREATE_TOPICS.name, apis.DELETE_TOPICS.name,
+        apis.TRANSFER_RAFT.name, apis.VERIFY_INDEXES.name, "join_group", "sync_group",
     )
 )  # fmt: skip
 """These take as long as what they wait for."""
@@ -43,7 +43,7 @@ class RecentEvents:
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self._wall_ms = wall_ms
         self._kinds: dict[str, deque[EventInfo]] = {}
-        self._slow: dict[int, _SlowRequests] = {}
+        self._slow: dict[str, _SlowRequests] = {}
         self._starts: dict[tuple[str, int], int] = {}
         self.leader_changes = 0
         """Partitions that got another leader since the start."""
@@ -57,17 +57,17 @@ class RecentEvents:
         found = [event for events in self._kinds.values() for event in events if event.at_ms >= since_ms]
         return sorted(found, key=lambda event: event.at_ms)
 
-    def request(self, api: Api, seconds: float, error: int) -> None:
+    def request(self, api: NamedApi, seconds: float, error: int) -> None:
         """A request was answered. Those that are slow at the same time are one event."""
-        if seconds < SLOW_SECONDS or api.key in _MAY_WAIT:
+        if seconds < SLOW_SECONDS or api.name in _MAY_WAIT:
             return
-        last, now = self._slow.get(api.key), self._wall_ms()
+        last, now = self._slow.get(api.name), self._wall_ms()
         if last is None or not 0 <= now - last.event.at_ms < SLOW_TOGETHER_MS:
             failed = f", and failed with error {error}" if error else ""
             self.add(SLOW, f"{api.name} took {seconds:.1f} s{failed}")
-            self._slow[api.key] = _SlowRequests(self._kinds[SLOW][-1], 1, seconds)
+            self._slow[api.name] = _SlowRequests(self._kinds[SLOW][-1], 1, seconds)
             return
-        last = self._slow[api.key] = _SlowRequests(last.event, last.times + 1, max(last.seconds, seconds))
+        last = self._slow[api.name] = _SlowRequests(last.event, last.times + 1, max(last.seconds, seconds))
         last.event.text = f"{last.times} {api.name} requests took up to {last.seconds:.1f} s"
 
     def log_starts(self, now: dict[tuple[str, int], int]) -> None:

@@ -131,6 +131,7 @@ class ScramServer:
         self._nonce = _checked_nonce(nonce)
         self._binding = binding
         self._header = b""
+        self._client_nonce = ""
         self._bound = False
         self._signed = ""
         self._present: ScramCredential | None = None
@@ -155,7 +156,7 @@ class ScramServer:
             )
         self._header, self._bound = header.encode(), binding is not None
         self.user = _unescaped(user)
-        self._nonce = nonce + self._nonce
+        self._client_nonce, self._nonce = nonce, nonce + self._nonce
         present, imaginary = self._credential(self.user), _imaginary(self._secret, self.user)
         self._known = present is not None
         self._present = present or imaginary
@@ -171,8 +172,11 @@ class ScramServer:
             offered = self._binding.name if self._binding else "none"
             raise AuthenticationFailed(f"channel binding {binding[:50]} is not supported; available: {offered}")
 
-    def final(self, client_final: bytes) -> bytes:
-        """The server's own proof, for the client; `user` has logged in when this returns."""
+    def final(self, client_final: bytes, *, repeated_nonce: bool = False) -> bytes:
+        """The server's own proof, for the client; `user` has logged in when this returns.
+
+        `repeated_nonce`: also accept the client's nonce twice in front, as librdkafka before 2.6.1 sends it.
+        """
         present, self._present = self._present, None
         if present is None:
             raise AuthenticationFailed("no login is in progress")
@@ -181,7 +185,7 @@ class ScramServer:
         data = self._binding.data if self._binding and self._bound else b""
         if not hmac.compare_digest(_decoded(bound), self._header + data):
             raise AuthenticationFailed("channel binding mismatch: the TLS connection may be intercepted")
-        if not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
+        if nonce != self._nonce and not (repeated_nonce and nonce == self._client_nonce + self._nonce):
             raise AuthenticationFailed("the nonce does not match this login")
         signed = f"{self._signed},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)

@@ -21,6 +21,10 @@ def token_text(token_id: str, secret: bytes) -> str:
     return f"flyq_{token_id}_{base64.urlsafe_b64encode(secret).decode().rstrip('=')}"
 
 
+def is_token(text: str) -> bool:
+    return _TOKEN.fullmatch(text) is not None
+
+
 def secret_hash(secret: bytes) -> bytes:
     return hashlib.sha256(secret).digest()
 

@@ -1,0 +1,100 @@
+"""The declaration of a Kafka API, which binds its messages to a handler."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, TypeAlias, TypeVar
+
+from msgspec.structs import replace
+
+from flyq.host.filesystem import Buffer
+from flyq.kafka.codec import Message, decode, encode, fields
+from flyq.kafka.errors import NO_OVERRIDES, Overrides, kafka_code
+from flyq.kafka.session import Call
+from flyq.kafka.wire import Reader
+from flyq.model.errors import FlyqError
+
+Q = TypeVar("Q", bound=Message)
+R = TypeVar("R", bound=Message)
+
+Body: TypeAlias = list[Buffer] | None
+"""An encoded response without its header, or None if the request has no response."""
+Result: TypeAlias = Body | Awaitable[Body]
+
+
+@dataclass(frozen=True)
+class Api:
+    """A Kafka API.
+
+    Attributes:
+        versions: The lowest and highest advertised version.
+        flexible: The first flexible version, if any.
+        serve: Handles a request body. An exception closes the connection, unless `error_response` can report it.
+        throttled: Requests are delayed while the client exceeds a rate quota.
+        pipelined: A request may start while earlier requests of this API are in flight on its connection.
+        errors: Overrides the codes of `error_response`.
+    """
+
+    key: int
+    title: str
+    versions: tuple[int, int]
+    flexible: int | None
+    request: type[Message]
+    response: type[Message]
+    serve: Callable[[Call, Reader], Result]
+    throttled: bool = True
+    pipelined: bool = False
+    errors: Overrides | None = None
+
+    @cached_property
+    def name(self) -> str:
+        """The label in metrics, shared with the native API of the same name."""
+        return re.sub(r"(?<=.)(?=[A-Z])", "_", self.title).lower()
+
+    def is_flexible(self, version: int) -> bool:
+        return self.flexible is not None and version >= self.flexible
+
+    def error_response(self, call: Call, error: FlyqError) -> Body:
+        """Encode the failure of a whole request; None if this version has no field for it."""
+        names = {field.name for field in fields(self.response, call.version)}
+        if self.errors is None or "error_code" not in names:
+            return None
+        values: dict[str, Any] = {"error_code": kafka_code(error, self.errors)}
+        if "error_message" in names:
+            values["error_message"] = error.message[:4000]
+        return _encode(call, self.response(**values), self.throttled)
+
+
+def api(
+    key: int,
+    title: str,
+    versions: tuple[int, int],
+    flexible: int | None,
+    request: type[Q],
+    response: type[R],
+    handler: Callable[[Call, Q], R | Awaitable[R]],
+    *,
+    throttled: bool = True,
+    pipelined: bool = False,
+    errors: Overrides = NO_OVERRIDES,
+) -> Api:
+    """Declare an API whose handler takes and returns decoded messages. See `Api` for the arguments."""
+
+    def serve(call: Call, reader: Reader) -> Result:
+        result = handler(call, decode(request, call.version, call.flexible, reader.data[reader.at :]))
+        return later(call, result) if inspect.isawaitable(result) else _encode(call, result, throttled)
+
+    async def later(call: Call, result: Awaitable[R]) -> Body:
+        return _encode(call, await result, throttled)
+
+    return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
+
+
+def _encode(call: Call, response: Message, throttled: bool) -> Body:
+    if throttled and (wait := call.throttle_ms()) and "throttle_time_ms" in response.__struct_fields__:
+        response = replace(response, throttle_time_ms=wait)
+    return [encode(response, call.version, call.flexible)]

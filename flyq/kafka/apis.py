@@ -1,0 +1,28 @@
+"""All APIs that the listener serves, and ApiVersions, which lists them."""
+
+from __future__ import annotations
+
+from flyq.kafka.api import Api, api
+from flyq.kafka.errors import Code
+from flyq.kafka.handlers import metadata, sasl
+from flyq.kafka.session import Call
+from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
+
+_FAMILIES: tuple[tuple[Api, ...], ...] = (
+    metadata.APIS,
+    sasl.APIS,
+)
+
+
+def supported_versions(error: Code) -> ApiVersionsResponse:
+    return ApiVersionsResponse(error, [ApiVersion(key, *APIS[key].versions) for key in sorted(APIS)])
+
+
+def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
+    return supported_versions(Code.NONE)
+
+
+API_VERSIONS = api(
+    18, "ApiVersions", (0, 4), 3, ApiVersionsRequest, ApiVersionsResponse, _api_versions, throttled=False
+)
+APIS: dict[int, Api] = {one.key: one for family in ((API_VERSIONS,), *_FAMILIES) for one in family}

@@ -1,0 +1,259 @@
+"""One Kafka connection: parses request headers, calls handlers and sends responses in request order.
+
+Clients rely on a connection processing one request at a time. Only consecutive requests of a pipelined API overlap.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import struct
+from collections import deque
+from typing import Any, Protocol
+
+import msgspec
+
+from flyq.host.clock import stopwatch
+from flyq.host.filesystem import Buffer
+from flyq.kafka.api import Api, Body, Result
+from flyq.kafka.apis import API_VERSIONS, APIS, supported_versions
+from flyq.kafka.codec import encode
+from flyq.kafka.errors import Code
+from flyq.kafka.framing import KafkaAssembler
+from flyq.kafka.handlers import sasl
+from flyq.kafka.session import Call, KafkaBroker, Session
+from flyq.kafka.wire import INT32, Reader
+from flyq.model import limits
+from flyq.model.errors import (
+    BrokerBusy,
+    BrokerShuttingDown,
+    FlyqError,
+    FrameTooLarge,
+    MalformedFrame,
+    NotAuthorized,
+    QuotaExceeded,
+    UnknownApi,
+    UnsupportedVersion,
+)
+from flyq.model.request import Peer
+from flyq.net.eager_future import EagerFuture, outcome
+from flyq.net.server import TURN_SECONDS, BaseServerConnection
+from flyq.protocol.assembler import RECEIVE_BUFFER, Frame
+from flyq.protocol.request import Stages
+
+_log = logging.getLogger("flyq.kafka")
+
+_HEADER = struct.Struct(">4x4sh")
+"""The correlation id and the length of the client id."""
+_COPY_BELOW = 16 * limits.KIB
+"""Smaller pieces of a response are joined, which is cheaper than writing them separately."""
+_UNTHROTTLED = frozenset(key for key, api in APIS.items() if not api.throttled)
+_PIPELINED = frozenset(key for key, api in APIS.items() if api.pipelined)
+_HANDSHAKE = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
+
+
+class ConnectionCounts(Protocol):
+    """Shared with the native port, so that one limit covers both."""
+
+    limit: int
+    open: int
+    refused: int
+
+
+class _Exchange(msgspec.Struct):
+    """A request whose response has not been sent yet."""
+
+    key: int
+    cost: int
+    arrived: float
+    api: Api | None = None
+    call: Call | None = None
+    stages: Stages | None = None
+    response_header: bytes = b""
+    done: bool = False
+    result: Body | Exception = None
+
+
+class KafkaConnection(BaseServerConnection):
+    """`tasks` collects running handlers, which outlive a connection that closes."""
+
+    def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]]) -> None:
+        super().__init__(broker.registry, Peer(forward=False), KafkaAssembler, _UNTHROTTLED)
+        self._session = Session(broker, self.peer)
+        self._counts = counts
+        self._tasks = tasks
+        self._exchanges: deque[_Exchange] = deque()
+        self._admitted = ""  # the principal whose connection quota was checked
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        peer, session, counts = self.peer, self._session, self._counts
+        counts.open += 1
+        remote, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        counts.refused += counts.open > counts.limit
+        # A starting broker does not know its users yet, and clients never retry a failed login.
+        if counts.open > counts.limit or not (remote and local and session.broker.is_serving):
+            self._failed = True
+            self._loop.call_soon(self.abort)
+            return
+        peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
+        peer.host, peer.port = local[:2]
+        encrypted = transport.get_extra_info("sslcontext") is not None
+        session.confidential = encrypted or ipaddress.ip_address(remote[0]).is_loopback
+        if login := session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert")):
+            peer.enter(login)
+            self._registry.set_limits(self._assembler, peer)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._counts.open -= 1
+        super().connection_lost(exc)
+
+    def check_deadlines(self, now: float) -> None:
+        """Also close a connection that holds memory behind a long poll or a rebalance while others need it."""
+        super().check_deadlines(now)
+        if self._exchanges and self._registry.budget.waiting and self._exchanges[0].key not in _PIPELINED:
+            stalled = stopwatch() - self._exchanges[0].arrived > limits.STALL_TIMEOUT_MS / 1000
+            if stalled and sum(frame.cost for frame in self._waiting) > RECEIVE_BUFFER:
+                self._fail(BrokerBusy("large requests are queued behind a slow one, and request memory is exhausted"))
+
+    def _serve(self) -> None:
+        waiting, exchanges = self._waiting, self._exchanges
+        self._serving = True
+        turn_ends = self._loop.time() + TURN_SECONDS
+        while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+            key = waiting[0].header.api_key
+            if exchanges and (key != exchanges[0].key or key not in _PIPELINED or self._session.mechanism):
+                break
+            if self._registry.meter is not None and not self._failed and self._throttle.holds(waiting[0]):
+                break
+            self._start(waiting.popleft())
+            if waiting and self._loop.time() > turn_ends:
+                self._loop.call_soon(self._serve)
+                break
+        self._serving = False
+        self._outbox.send()
+        if not self._failed:
+            self._read_or_not()
+
+    def _start(self, frame: Frame) -> None:
+        exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived)
+        self._exchanges.append(exchange)
+        self._in_flight += 1
+        try:
+            result = self._dispatch(frame, exchange)
+        except Exception as error:
+            self._finish(exchange, error)
+            return
+        if result is None or isinstance(result, list):
+            self._finish(exchange, result)
+            return
+        if isinstance(result, EagerFuture):
+            result.tell(lambda: self._finish(exchange, outcome(result)))
+        else:
+            task = asyncio.ensure_future(result)
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            task.add_done_callback(lambda done: self._finish(exchange, outcome(done)))
+
+    def _dispatch(self, frame: Frame, exchange: _Exchange) -> Result:
+        session, registry, version = self._session, self._registry, frame.header.api_version
+        if registry.is_closing:
+            raise BrokerShuttingDown
+        if session.bare_tokens:
+            return sasl.bare_token(session, frame.payload)
+        api = exchange.api = APIS.get(exchange.key)
+        if api is None:
+            raise UnknownApi(f"Kafka API {exchange.key} is not supported")
+        reader = Reader(frame.payload, api.is_flexible(version))
+        exchange.response_header, size = reader.unpack(_HEADER)
+        client_id = reader.take(max(size, 0))
+        if not self._admitted:
+            self.peer.client_id = str(client_id[:255], "utf-8", "replace")
+            self._admit()
+        if not api.versions[0] <= version <= api.versions[1]:
+            if api is API_VERSIONS:
+                return [encode(supported_versions(Code.UNSUPPORTED_VERSION), 0, False)]
+            raise UnsupportedVersion(f"version {version} of Kafka API {api.title} is not supported")
+        anonymous = self.peer.session is None and session.broker.logins.asks()
+        if (anonymous or session.mechanism) and api.key not in _HANDSHAKE:
+            raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
+        if reader.flexible:
+            reader.tags()
+            if api is not API_VERSIONS:  # the client reads this header before it knows the broker's versions
+                exchange.response_header += b"\0"
+        exchange.stages = registry.stages_of(api, exchange.arrived)
+        call = exchange.call = Call(session, version, reader.flexible, exchange.stages)
+        if registry.meter is not None:
+            try:
+                self._throttle.enter(frame.header)
+            except BrokerBusy as error:
+                call.refusal = error
+        return api.serve(call, reader)
+
+    def _admit(self) -> None:
+        self._admitted = self.peer.principal
+        self._registry.admit(self._assembler, self.peer)
+
+    def _finish(self, exchange: _Exchange, result: Body | Exception) -> None:
+        if self._admitted != self.peer.principal:
+            try:
+                self._admit()
+            except QuotaExceeded as error:
+                exchange.call, result = None, error
+        api, call, code = exchange.api, exchange.call, 0
+        if isinstance(result, Exception):
+            code = result.code if isinstance(result, FlyqError) else FlyqError.code
+            if (
+                api
+                and call
+                and isinstance(result, FlyqError)
+                and not isinstance(result, MalformedFrame | FrameTooLarge)
+            ):
+                result = api.error_response(call, result) or result
+        if isinstance(result, Exception) or self._session.closing:
+            self._failed = True
+            self._drop_waiting()
+        exchange.done, exchange.result = True, result
+        if exchange.stages is not None:
+            exchange.stages.mark("")
+        self._send_finished()
+        if api is not None:
+            self._registry.observe(api, stopwatch() - exchange.arrived, code, exchange.stages)
+
+    def _send_finished(self) -> None:
+        exchanges = self._exchanges
+        while exchanges and exchanges[0].done:
+            exchange = exchanges.popleft()
+            self._in_flight -= 1
+            result, exchange.result = exchange.result, None
+            if isinstance(result, list):
+                self._send(exchange.response_header, result)
+            elif isinstance(result, FlyqError):
+                self._fail(result)
+            elif result is not None:
+                _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
+                self._fail(FlyqError())
+            self._release(exchange.cost, None if exchange.call is None else exchange.call.settled)
+
+    def _send(self, header: bytes, body: list[Buffer]) -> None:
+        if self._transport is None or self._transport.is_closing():
+            return
+        size = len(header) + sum(map(len, body))
+        small: list[Buffer] = [INT32.pack(size), header]
+        if self._registry.meter is not None:
+            self._throttle.leave(header, body)
+        if size < _COPY_BELOW:
+            self._outbox.add(b"".join(small + body), self._serving)
+            return
+        pieces: list[Buffer] = []
+        for piece in body:
+            if len(piece) < _COPY_BELOW:
+                small.append(piece)
+            else:
+                pieces += b"".join(small), piece
+                small = []
+        self._outbox.send()
+        self.send_buffers(list(filter(None, (*pieces, b"".join(small)))))
+        if self._writing_paused:
+            self._count_unsent()

@@ -1,0 +1,55 @@
+"""Split a byte stream into Kafka requests, each of which starts with its size."""
+
+from __future__ import annotations
+
+import struct
+
+from flyq.model.errors import FlyqError, FrameTooLarge, MalformedFrame
+from flyq.model.limits import MIB
+from flyq.protocol.assembler import Frame, FrameAssembler
+from flyq.protocol.frame import FrameHeader, Kind
+
+MAX_REQUEST = 8 * MIB
+"""Bytes of a request other than Produce. The largest are the assignments in SyncGroup."""
+
+_START = struct.Struct(">ihh")
+_PRODUCE = 0
+_EMPTY = memoryview(b"")
+
+
+class _Header(FrameHeader, frozen=True, gc=False):
+    @property
+    def size(self) -> int:
+        return 4 + self.payload_size
+
+
+class KafkaAssembler(FrameAssembler):
+    """A frame's payload is the whole request after its size."""
+
+    def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
+        at, shared = 0, self._shared
+        while end - at >= 8:
+            size, key, version = _START.unpack_from(shared, at)
+            limit = self.max_payload if key == _PRODUCE else min(self.max_payload, MAX_REQUEST)
+            if not 4 <= size <= limit:
+                raise _invalid_size(bytes(shared[at : at + 4]), size, limit)
+            header = _Header(Kind.REQUEST, key, version, 0, 0, size, 0)
+            stop = at + 4 + size
+            if stop > end:
+                return at, header
+            frames.append(Frame(header, _EMPTY, memoryview(bytearray(shared[at + 4 : stop])), 4 + size))
+            at = stop
+        return at, None
+
+    def _frame(self, header: FrameHeader, view: memoryview) -> Frame:
+        return Frame(header, _EMPTY, view[4:], len(view))
+
+
+def _invalid_size(start: bytes, size: int, limit: int) -> FlyqError:
+    if start.startswith(b"\x16\x03"):
+        return MalformedFrame("the client uses TLS, but the Kafka listener does not; check security.protocol")
+    if start == b"GET ":
+        return MalformedFrame("this is the Kafka port; FlyQ clients and browsers must connect to listen.port")
+    if size > limit:
+        return FrameTooLarge(f"this Kafka request can have at most {limit} bytes, not {size}")
+    return MalformedFrame(f"invalid Kafka request size {size}")

@@ -1,0 +1,1 @@
+"""Kafka request handlers, one module per API family."""

@@ -1,0 +1,114 @@
+"""Metadata, including automatic topic creation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Container, Sequence
+
+from flyq.kafka.api import api
+from flyq.kafka.codec import NO_UUID
+from flyq.kafka.errors import Code, kafka_code
+from flyq.kafka.session import Call
+from flyq.kafka.tables import metadata as t
+from flyq.model.errors import FlyqError, InvalidName, UnknownTopic
+from flyq.model.limits import MAX_TOPIC_NAME, MAX_TOPICS_PER_REQUEST
+from flyq.model.messages import core as m
+from flyq.model.names import is_internal
+from flyq.model.security import CLUSTER, ResourceKind
+
+_CREATE_TIMEOUT_MS = 2_000
+"""Short, because the connection's other requests wait. The client retries if the topic is not ready by then."""
+_MAX_CREATED = 100
+"""Topics that one request creates. The client's retries create the rest."""
+_FINAL = (Code.TOPIC_AUTHORIZATION_FAILED, Code.INVALID_TOPIC_EXCEPTION, Code.POLICY_VIOLATION)
+
+
+async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse:
+    broker = call.broker
+    if request.topics is None or (not request.topics and call.version == 0):
+        topics = await describe_topics(call, None)
+    else:
+        by_id = [topic.topic_id for topic in request.topics if not topic.name and topic.topic_id != NO_UUID]
+        names = [topic.name or "" for topic in request.topics if topic.name or topic.topic_id == NO_UUID]
+        topics = await describe_topics(call, names)
+        if request.allow_auto_topic_creation and broker.settings.auto_create_topics:
+            topics = await _create_missing(call, topics)
+        topics += await _describe_ids(call, by_id)
+    nodes = call.nodes()
+    # Every broker accepts admin requests, so any live one can be named as the controller.
+    response = t.MetadataResponse(
+        0, [t.MetadataBroker(key, *node) for key, node in nodes.items()], broker.cluster_id, broker.broker_id, topics
+    )
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = call.authorized_operations(ResourceKind.CLUSTER, CLUSTER)
+    if request.include_topic_authorized_operations:
+        for topic in topics:
+            if topic.name and not topic.error_code:
+                topic.topic_authorized_operations = call.authorized_operations(ResourceKind.TOPIC, topic.name)
+    return response
+
+
+async def describe_topics(call: Call, names: Sequence[str] | None) -> list[t.MetadataTopic]:
+    """Describe each named topic once, or all topics that the client may see."""
+    unique = dict.fromkeys(names or ())
+    valid = [name for name in unique if 0 < len(name) <= MAX_TOPIC_NAME]
+    found = [t.MetadataTopic(kafka_code(InvalidName.code), name) for name in unique.keys() - set(valid)]
+    chunks = [valid[at : at + MAX_TOPICS_PER_REQUEST] for at in range(0, len(valid), MAX_TOPICS_PER_REQUEST)]
+    for chunk in [None] if names is None else chunks:
+        after: str | None = ""
+        while after is not None:
+            if found:
+                await asyncio.sleep(0)  # serve other connections between pages
+            page = await call.run(m.MetadataRequest(chunk, after), m.MetadataResponse)
+            nodes = call.nodes()
+            found += [_topic(call, topic, nodes) for topic in page.topics]
+            after = page.next_page or None
+    return found
+
+
+async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]:
+    found, by_name = [], {}
+    for uuid in dict.fromkeys(uuids):
+        topic_id = call.broker.id_of_uuid(uuid)
+        if topic_id is None or (name := call.broker.topic_name(topic_id)) is None:
+            found.append(t.MetadataTopic(Code.UNKNOWN_TOPIC_ID, None, uuid))
+        else:
+            by_name[name] = uuid
+    # An error must not reveal the name.
+    return found + [
+        t.MetadataTopic(topic.error_code, None, by_name[topic.name or ""]) if topic.error_code else topic
+        for topic in await describe_topics(call, list(by_name))
+    ]
+
+
+async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.MetadataTopic]:
+    unknown = kafka_code(UnknownTopic.code)
+    names = [topic.name for topic in topics if topic.name and topic.error_code == unknown][:_MAX_CREATED]
+    if not names:
+        return topics
+    wanted = [m.NewTopic(name, call.broker.settings.num_partitions) for name in names]
+    try:
+        created = await call.run(m.CreateTopicsRequest(wanted, _CREATE_TIMEOUT_MS), m.TopicsResponse)
+        codes = {result.name: kafka_code(result.error) for result in created.topics}
+    except FlyqError as error:
+        codes = dict.fromkeys(names, kafka_code(error))
+    fresh = {topic.name: topic for topic in await describe_topics(call, names)}
+    for name, code in codes.items():
+        if fresh[name].error_code == unknown:
+            fresh[name].error_code = code if code in _FINAL else Code.LEADER_NOT_AVAILABLE
+    return [fresh.get(topic.name, topic) for topic in topics]
+
+
+def _topic(call: Call, topic: m.TopicInfo, live: Container[int]) -> t.MetadataTopic:
+    if topic.error:
+        return t.MetadataTopic(kafka_code(topic.error), topic.name)
+    partitions = []
+    for p in topic.partitions:
+        leader = p.leader if p.leader is not None and p.leader in live else -1
+        code = Code.LEADER_NOT_AVAILABLE if leader < 0 else Code.NONE
+        offline = [replica for replica in p.replicas if replica not in live]
+        partitions.append(t.MetadataPartition(code, p.partition, leader, p.leader_epoch, p.replicas, p.isr, offline))
+    return t.MetadataTopic(0, topic.name, call.broker.topic_uuid(topic.topic_id), is_internal(topic.name), partitions)
+
+
+APIS = (api(3, "Metadata", (0, 12), 9, t.MetadataRequest, t.MetadataResponse, metadata),)

@@ -1,0 +1,109 @@
+"""SASL authentication with SCRAM-SHA-256 and PLAIN. Every failure closes the connection."""
+
+from __future__ import annotations
+
+import asyncio
+
+from flyq.host.filesystem import Buffer
+from flyq.kafka.api import Body, api
+from flyq.kafka.errors import Code
+from flyq.kafka.session import Call, Session
+from flyq.kafka.tables import handshake as t
+from flyq.model import security
+from flyq.model.errors import AuthenticationFailed, BrokerBusy
+from flyq.model.messages.authenticate import SCRAM
+from flyq.security.authn.tokens import is_token
+
+PLAIN = "PLAIN"
+_MAX_TOKEN = 4096
+
+
+def handshake(call: Call, request: t.SaslHandshakeRequest) -> t.SaslHandshakeResponse:
+    session = call.session
+    offered = [SCRAM, PLAIN] if session.confidential else [SCRAM]
+    if session.mechanism or request.mechanism not in offered:
+        session.closing = True
+        code = Code.ILLEGAL_SASL_STATE if session.mechanism else Code.UNSUPPORTED_SASL_MECHANISM
+        return t.SaslHandshakeResponse(code, offered)
+    session.mechanism, session.bare_tokens = request.mechanism, call.version == 0
+    return t.SaslHandshakeResponse(Code.NONE, offered)
+
+
+async def authenticate(call: Call, request: t.SaslAuthenticateRequest) -> t.SaslAuthenticateResponse:
+    session = call.session
+    if not session.mechanism:
+        session.closing = True
+        return t.SaslAuthenticateResponse(Code.ILLEGAL_SASL_STATE, "send SaslHandshake first")
+    challenge = await _step(session, request.auth_bytes)
+    return t.SaslAuthenticateResponse(0, None, challenge, 0 if session.mechanism else call.broker.logins.session_ms)
+
+
+async def bare_token(session: Session, token: Buffer) -> Body:
+    """Handle a token that follows SaslHandshake v0."""
+    return [await _step(session, token)]
+
+
+async def _step(session: Session, token: Buffer) -> bytes:
+    try:
+        if len(token) > _MAX_TOKEN:
+            raise AuthenticationFailed(f"a SASL message can have at most {_MAX_TOKEN} bytes")
+        if session.mechanism == SCRAM:
+            return _scram(session, bytes(token))
+        _enter(session, await _plain(session, bytes(token)))
+        return b""
+    except Exception:
+        session.closing = True
+        raise
+
+
+def _scram(session: Session, token: bytes) -> bytes:
+    logins, remote, server = session.broker.logins, session.peer.remote, session.scram
+    if server is None:
+        server = session.scram = logins.server(None)
+        challenge = server.first(token)
+        logins.check_pause(remote, server.user)
+        return challenge
+    logins.check_pause(remote, server.user)  # again, or concurrent attempts would escape the backoff
+    try:
+        proof = server.final(token, repeated_nonce=True)
+        _enter(session, logins.by_password(remote, server.user, server.shown))
+    except AuthenticationFailed:
+        logins.failed(remote, server.user)
+        raise
+    return proof
+
+
+async def _plain(session: Session, token: bytes) -> security.Session:
+    logins, remote = session.broker.logins, session.peer.remote
+    try:
+        acting_as, user, password = token.decode().split("\0")
+    except ValueError:
+        raise AuthenticationFailed("invalid SASL PLAIN message") from None
+    if acting_as not in ("", user):
+        raise AuthenticationFailed("the authorization id must be empty or equal to the user name")
+    if is_token(password):
+        return logins.by_token(remote, password)
+    async with session.broker.password_check:
+        logins.check_pause(remote, user)
+        credential = await asyncio.to_thread(logins.fitting, user, password)
+        if credential is None:
+            logins.failed(remote, user)
+            raise AuthenticationFailed("the user name or the password is wrong")
+        return logins.by_password(remote, user, credential)
+
+
+def _enter(session: Session, login: security.Session) -> None:
+    peer = session.peer
+    if peer.session is not None and peer.principal != login.principal:
+        raise AuthenticationFailed(f"already authenticated as {peer.principal}; open a new connection")
+    peer.enter(login)
+    session.mechanism, session.bare_tokens, session.scram = "", False, None
+
+
+APIS = (
+    api(17, "SaslHandshake", (0, 1), None, t.SaslHandshakeRequest, t.SaslHandshakeResponse, handshake, throttled=False),
+    api(
+        36, "SaslAuthenticate", (0, 2), 2, t.SaslAuthenticateRequest, t.SaslAuthenticateResponse, authenticate,
+        throttled=False, errors={BrokerBusy: Code.SASL_AUTHENTICATION_FAILED},
+    ),
+)  # fmt: skip

@@ -1,0 +1,59 @@
+"""Accepts connections on the Kafka port."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from flyq.kafka.connection import ConnectionCounts, KafkaConnection
+from flyq.kafka.session import KafkaBroker
+from flyq.model.errors import BrokerUnreachable
+from flyq.net.listen import BACKLOG, close_port, open_port
+from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, start_tls_acceptor
+from flyq.security.tls.port_tls import PortTls
+
+
+class KafkaListener:
+    """Open connections belong to the broker's registry, which closes them between `stop_accepting` and `close`."""
+
+    def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tls: Callable[[], PortTls] | None) -> None:
+        self._tasks: set[asyncio.Future[Any]] = set()
+        self._connection = partial(KafkaConnection, broker, counts, self._tasks)
+        self._tls = tls
+        self._server: asyncio.Server | TlsAcceptor | None = None
+        self.port = 0
+
+    async def listen(self, host: str, port: int) -> None:
+        """Open the port. Raises `BrokerUnreachable` if the address is unavailable."""
+        try:
+            if self._tls is not None:
+                self._server = await start_tls_acceptor(host, port, BACKLOG, self._handshake)
+                self.port = self._server.port
+            else:
+                self._server = await open_port(host, port, self._connection)
+                self.port = self._server.sockets[0].getsockname()[1]
+        except OSError as error:
+            raise BrokerUnreachable(
+                f"cannot listen for Kafka clients on {host}:{port}: {error.strerror or error}; free the port or "
+                "choose another with --kafka-port (kafka.port)"
+            ) from None
+
+    def _handshake(self) -> HandshakeOptions:
+        assert self._tls is not None
+        current = self._tls()
+        return HandshakeOptions(current.context, self._connection, current.handshake)
+
+    async def stop_accepting(self) -> None:
+        server, self._server = self._server, None
+        if isinstance(server, TlsAcceptor):
+            server.close()
+        elif server is not None:
+            await close_port(server)
+
+    async def close(self) -> None:
+        """Cancel the handlers that are still running."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)

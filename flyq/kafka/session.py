@@ -1,0 +1,180 @@
+"""What handlers work with: the broker, the state of a connection, and the current request."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import math
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from flyq.broker.groups.offsets_topic import name_of_id, topic_named
+from flyq.broker.lifecycle import BrokerCore
+from flyq.kafka.errors import Code
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, InvalidRequest
+from flyq.model.messages.core import Message
+from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
+from flyq.model.security import Operation, ResourceKind
+from flyq.security.authn.scram import ScramServer
+from flyq.security.authz.authorizer import covers, decide
+
+ENDPOINT = "kafka"
+"""The name under which a broker registers the listener's address."""
+
+OPERATIONS = {
+    2: Operation.ALL, 3: Operation.READ, 4: Operation.WRITE, 5: Operation.CREATE, 6: Operation.DELETE,
+    7: Operation.ALTER, 8: Operation.DESCRIBE, 9: Operation.CLUSTER_ACTION, 10: Operation.DESCRIBE_CONFIGS,
+    11: Operation.ALTER_CONFIGS,
+}  # fmt: skip
+"""By Kafka's ACL operation code."""
+_APPLICABLE = {
+    ResourceKind.TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
+    ResourceKind.GROUP: (3, 6, 8, 10, 11),
+    ResourceKind.CLUSTER: (5, 7, 8, 9, 10, 11),
+}
+_NO_PAYLOAD = memoryview(b"")
+
+R = TypeVar("R", bound=Message)
+
+
+class KafkaSettings(NamedTuple):
+    """`advertise_local`: give each client the address that it connected to instead of the registered one."""
+
+    auto_create_topics: bool = True
+    num_partitions: int = 1
+    advertise_local: bool = False
+
+
+class Node(NamedTuple):
+    host: str
+    port: int
+    rack: str | None
+
+
+class KafkaBroker:
+    """The part of a broker that the listener uses. Lookups here are not filtered by ACLs."""
+
+    def __init__(self, core: BrokerCore, broker_id: int, settings: KafkaSettings) -> None:
+        self._core = core
+        self.broker_id = broker_id
+        self.cluster_id = core.cluster_id
+        self.settings = settings
+        self.execute = core.execute
+        self.logins = core.logins
+        self.registry = core.registry
+        self.password_check = asyncio.Lock()
+        """Limits PLAIN logins to one core, and makes concurrent guesses count towards the backoff."""
+        digest = hashlib.sha256(core.cluster_id.encode()).digest()
+        # With the top bit clear, the base64 form cannot start with "-", which command-line tools take for an option.
+        self._uuid_prefix = bytes((digest[0] & 127,)) + digest[1:8]
+
+    @property
+    def is_serving(self) -> bool:
+        return self._core.started and not self.registry.is_closing
+
+    @property
+    def image(self) -> MetadataImage:
+        return self._core.image
+
+    def topic_id(self, name: str) -> int | None:
+        topic = topic_named(self._core.image, name)
+        return None if topic is None else topic.topic_id
+
+    def topic_name(self, topic_id: int) -> str | None:
+        return name_of_id(self._core.image, topic_id)
+
+    def topic_uuid(self, topic_id: int) -> bytes:
+        return self._uuid_prefix + topic_id.to_bytes(8)
+
+    def id_of_uuid(self, uuid: bytes) -> int | None:
+        """Return the topic id in a UUID of this cluster. The topic need not exist."""
+        return int.from_bytes(uuid[8:]) if uuid[:8] == self._uuid_prefix and uuid[8] < 128 else None
+
+
+class Session(msgspec.Struct):
+    """The state of one connection.
+
+    Attributes:
+        confidential: The connection uses TLS or loopback, so it may carry a password.
+        mechanism: The SASL mechanism, while authentication is in progress.
+        bare_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
+        closing: Close the connection after the current response.
+    """
+
+    broker: KafkaBroker
+    peer: Peer
+    confidential: bool = False
+    mechanism: str = ""
+    bare_tokens: bool = False
+    scram: ScramServer | None = None
+    closing: bool = False
+
+
+class Call:
+    """One request in flight."""
+
+    __slots__ = ("broker", "flexible", "peer", "refusal", "session", "settled", "stages", "version")
+
+    def __init__(self, session: Session, version: int, flexible: bool, stages: StageTimer | None = None) -> None:
+        self.session = session
+        self.broker = session.broker
+        self.peer = session.peer
+        self.version = version
+        self.flexible = flexible
+        self.stages = stages
+        self.refusal: FlyqError | None = None
+        """Set if the client has exceeded its rate quota for too long to delay this request."""
+        self.settled: asyncio.Future[object] | None = None
+        """See `Reply.settled`."""
+
+    def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult:
+        """Call a service with a message that is known to be within the limits of its type."""
+        if self.refusal is not None:
+            raise self.refusal
+        return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
+
+    async def run(self, message: Message, response: type[R]) -> R:
+        """Check a message against the limits of its type, call its service and return the response."""
+        try:
+            msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=type(message))
+        except msgspec.ValidationError as error:
+            raise InvalidRequest(str(error)) from None
+        result = self.execute(message)
+        reply = result if result is None or isinstance(result, Reply) else await result
+        assert reply is not None and isinstance(reply.message, response)
+        return reply.message
+
+    def throttle_ms(self) -> int:
+        """Return how long the client must wait to be within its rate quotas."""
+        meter = self.broker.registry.meter
+        if meter is None:
+            return 0
+        wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time())
+        return min(math.ceil(wait * 1000), 2**31 - 1)
+
+    def nodes(self) -> dict[int, Node]:
+        """Return this broker and the other live brokers that have a Kafka listener."""
+        nodes = {}
+        for broker_id, state in sorted(self.broker.image.brokers.items()):
+            own, endpoint = broker_id == self.broker.broker_id, state.endpoints.get(ENDPOINT)
+            if endpoint is not None and (own or not state.fenced):
+                host = self.peer.host if own and self.broker.settings.advertise_local else endpoint.host
+                nodes[broker_id] = Node(host, endpoint.port, state.rack)
+        return nodes
+
+    def missing_topic(self, name: str) -> Code:
+        """Return the error for a topic that does not exist, without revealing that to an unauthorized user."""
+        visible = self._allows(Operation.DESCRIBE, ResourceKind.TOPIC, name)
+        return Code.UNKNOWN_TOPIC_OR_PARTITION if visible else Code.TOPIC_AUTHORIZATION_FAILED
+
+    def authorized_operations(self, kind: ResourceKind, name: str) -> int:
+        """Return the operations that the client may perform on a resource, as Kafka's bit field."""
+        return sum(1 << code for code in _APPLICABLE[kind] if self._allows(OPERATIONS[code], kind, name))
+
+    def _allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
+        peer = self.peer
+        if peer.scopes and not any(covers(scope, operation) for scope in peer.scopes):
+            return False
+        return decide(self.broker.image.security, peer.principal, operation, kind, name).allowed

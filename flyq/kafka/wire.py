@@ -1,0 +1,115 @@
+"""Kafka's primitive encodings. Flexible versions use varint lengths and end every structure with tagged fields."""
+
+from __future__ import annotations
+
+import struct
+from typing import Any
+
+from flyq.model.errors import FrameTooLarge, MalformedFrame
+
+MAX_ITEMS = 50_000
+"""Array items and tagged fields in one request. Bounds the time and memory that decoding takes."""
+MAX_STRING = 32_767
+
+INT16 = struct.Struct(">h")
+INT32 = struct.Struct(">i")
+_TRUNCATED = "the request is truncated"
+_SMALL = [bytes((value,)) for value in range(128)]
+
+
+class Reader:
+    """A cursor over one message. Methods raise `MalformedFrame`, or `FrameTooLarge` beyond `MAX_ITEMS`."""
+
+    __slots__ = ("at", "data", "flexible", "items")
+
+    def __init__(self, data: memoryview, flexible: bool, at: int = 0) -> None:
+        self.data = data
+        self.flexible = flexible
+        self.at = at
+        self.items = 0
+
+    def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
+        try:
+            values = layout.unpack_from(self.data, self.at)
+        except struct.error:
+            raise MalformedFrame(_TRUNCATED) from None
+        self.at += layout.size
+        return values
+
+    def take(self, size: int) -> memoryview:
+        """Return the next `size` bytes without copying them."""
+        piece = self.data[self.at : self.at + size]
+        if len(piece) != size:
+            raise MalformedFrame(_TRUNCATED if size >= 0 else "a required field is null")
+        self.at += size
+        return piece
+
+    def varint(self) -> int:
+        data, at = self.data, self.at
+        try:
+            byte = data[at]
+            value, shift = byte & 127, 7
+            while byte > 127:
+                if shift > 28:
+                    raise MalformedFrame("a varint is longer than 5 bytes")
+                at += 1
+                byte = data[at]
+                value |= (byte & 127) << shift
+                shift += 7
+        except IndexError:
+            raise MalformedFrame(_TRUNCATED) from None
+        self.at = at + 1
+        return value
+
+    def length(self) -> int:
+        """Return the length of a bytes field; negative for null."""
+        size: int = self.varint() - 1 if self.flexible else self.unpack(INT32)[0]
+        return size
+
+    def count(self) -> int:
+        """Return the length of an array; negative for null."""
+        count: int = self.varint() - 1 if self.flexible else self.unpack(INT32)[0]
+        if count > 0:
+            self._add_items(count)
+        return count
+
+    def string(self) -> str | None:
+        size = self.varint() - 1 if self.flexible else self.unpack(INT16)[0]
+        if size < 0:
+            return None
+        if size > MAX_STRING:
+            raise MalformedFrame(f"a string can have at most {MAX_STRING} bytes, not {size}")
+        try:
+            return str(self.take(size), "utf-8")
+        except UnicodeDecodeError:
+            raise MalformedFrame("a string is not valid UTF-8") from None
+
+    def tags(self) -> dict[int, memoryview] | None:
+        """Read the tagged fields that end a structure, if there are any."""
+        if not self.flexible or not (count := self.varint()):
+            return None
+        self._add_items(count)
+        return {self.varint(): self.take(self.varint()) for _ in range(count)}
+
+    def _add_items(self, count: int) -> None:
+        self.items += count
+        if self.items > MAX_ITEMS:
+            raise FrameTooLarge(f"a request can have at most {MAX_ITEMS} array items")
+
+
+def pack_varint(value: int) -> bytes:
+    if value < 128:
+        return _SMALL[value]
+    return bytes((value & 127 | 128,)) + pack_varint(value >> 7)
+
+
+def pack_length(size: int, flexible: bool) -> bytes:
+    """Encode the length of an array or a bytes field; -1 for null."""
+    return pack_varint(size + 1) if flexible else INT32.pack(size)
+
+
+def pack_string(text: str | None, flexible: bool) -> bytes:
+    if text is None:
+        return b"\0" if flexible else b"\xff\xff"
+    data = text.encode(errors="replace")
+    return (pack_varint(len(data) + 1) if flexible else INT16.pack(len(data))) + data

@@ -1,0 +1,81 @@
+"""The Kafka listener's framing, limits, version negotiation and Metadata."""
+
+from __future__ import annotations
+
+import logging
+import struct
+from pathlib import Path
+
+import pytest
+
+from flyq.app.config import KafkaSection, LimitsSection
+from flyq.kafka.codec import decode
+from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
+from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
+from tests.support.kafka import kafka_broker, raw_client, request_bytes, sized
+
+
+def named(*names: str, create: bool = True) -> MetadataRequest:
+    return MetadataRequest([MetadataRequestTopic(name=name) for name in names], create)
+
+
+async def test_an_unknown_api_versions_version_gets_the_supported_ranges(tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
+        raw.writer.write(request_bytes(ApiVersionsRequest(), 99))
+        response = decode(ApiVersionsResponse, 0, False, (await raw.frame())[4:])
+        assert response.error_code == 35 and ApiVersion(18, 0, 4) in response.api_keys
+        assert (await raw.call(ApiVersionsRequest())).api_keys == response.api_keys
+
+
+async def test_metadata_creates_and_describes_topics(tmp_path: Path) -> None:
+    section = KafkaSection(enabled=True, port=0, num_partitions=3)
+    async with kafka_broker(tmp_path, kafka=section) as broker, raw_client(broker.kafka_address) as raw:
+        assert (await raw.call(named("a", create=False))).topics[0].error_code == 3
+        response = await raw.call(named("a", "a", "a b", "__a", "x" * 300))
+        codes = sorted((topic.name, topic.error_code) for topic in response.topics)
+        assert codes == [("__a", 17), ("a", 0), ("a b", 17), ("x" * 300, 17)]
+        assert [f"{node.host}:{node.port}" for node in response.brokers] == [broker.kafka_address]
+        [topic] = (await raw.call(MetadataRequest())).topics
+        assert [partition.leader_id for partition in topic.partitions] == [1, 1, 1]
+        assert (await raw.call(MetadataRequest([MetadataRequestTopic(topic.topic_id)]))).topics == [topic]
+        assert (await raw.call(MetadataRequest([MetadataRequestTopic(b"x" * 16)]))).topics[0].error_code == 100
+        assert [len((await raw.call(named(), version)).topics) for version in (0, 1)] == [1, 0]
+
+
+async def test_automatic_creation_can_be_disabled(tmp_path: Path) -> None:
+    section = KafkaSection(enabled=True, port=0, auto_create_topics=False)
+    async with kafka_broker(tmp_path, kafka=section) as broker, raw_client(broker.kafka_address) as raw:
+        response = await raw.call(named(*map(str, range(1500))))
+        assert [topic.error_code for topic in response.topics] == [3] * 1500
+
+
+async def test_invalid_requests_close_the_connection(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    cases = {
+        struct.pack(">ihh", 2**31 - 1, 0, 3): "at most 33554432 bytes",
+        struct.pack(">ihh", 9 << 20, 3, 1): "at most 8388608 bytes",
+        struct.pack(">ihh", -1, 0, 3): "invalid Kafka request size",
+        b"GET /v1/binary": "this is the Kafka port",
+        b"\x16\x03\x01\x02\x00\x01\x00\x01": "the client uses TLS",
+        sized(struct.pack(">hhih", 999, 0, 1, -1)): "API 999 is not supported",
+        sized(struct.pack(">hhih", 3, 99, 1, -1)): "version 99 of Kafka API Metadata",
+        sized(struct.pack(">hhih", 3, 1, 1, 50)): "truncated",
+        sized(struct.pack(">hhihi", 3, 1, 1, -1, 2**31 - 1)): "array items",
+        sized(struct.pack(">hhihihB", 3, 1, 1, -1, 1, 1, 255)): "UTF-8",
+    }
+    caplog.set_level(logging.INFO, "flyq.net")
+    async with kafka_broker(tmp_path) as broker:
+        registry = broker.core.registry
+        for data, reason in cases.items():
+            async with raw_client(broker.kafka_address) as raw:
+                raw.writer.write(data)
+                assert await raw.is_closed() and reason in caplog.text
+    assert registry.budget.used == 0
+
+
+async def test_both_ports_share_the_connection_limit(tmp_path: Path) -> None:
+    limits = LimitsSection(max_connections=1)
+    async with kafka_broker(tmp_path, limits=limits) as broker, raw_client(broker.kafka_address) as first:
+        await first.call(ApiVersionsRequest())
+        async with raw_client(broker.kafka_address) as second, raw_client(broker.address) as native:
+            assert await second.is_closed()
+            assert b"503" in await native.reader.readline()
