@@ -1,7 +1,7 @@
 """Inputs and outputs of the Raft machine.
 
-Times are microseconds of a monotonic clock that includes suspend. Indexes start at 1. Node ids are those in
-`RaftConfig.voters`.
+Times are microseconds of a monotonic clock that includes suspend. Indexes start at 1. A node that is not in
+`RaftConfig.voters` is an observer (RF20).
 """
 
 from __future__ import annotations
@@ -47,6 +47,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     node_id: int
     voters: tuple[int, ...]
+    observer: bool = False
+    """This node follows the log and is not one of `voters` (RF20)."""
     election_min_ms: int = 1000
     election_max_ms: int = 2000
     heartbeat_ms: int = 100
@@ -69,8 +71,9 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     def validate(self) -> RaftConfig:
         """Itself. Raises `ConfigError` naming what does not fit."""
-        if len(set(self.voters)) != len(self.voters) or self.node_id not in self.voters:
-            raise ConfigError(f"voters must be distinct and include node {self.node_id}; got {self.voters}")
+        if len(set(self.voters)) != len(self.voters) or (self.node_id in self.voters) == self.observer:
+            rule = "exclude" if self.observer else "include"
+            raise ConfigError(f"voters must be distinct and {rule} node {self.node_id}; got {self.voters}")
         if not 0 < 3 * self.heartbeat_ms <= self.election_min_ms < self.election_max_ms:
             raise ConfigError(
                 f"heartbeat {self.heartbeat_ms} ms must be at most a third of the election timeout, "

@@ -4,6 +4,9 @@ Raft and data traffic each have a transport and port (`LinkSettings`). The node 
 is no link, the other can probe with empty connections to detect a closed port (B5). Unauthenticated connections have a
 deadline and a limited number of slots; the oldest is evicted first. Each connection has at most one task, and all run
 on one event loop.
+
+A node that has moved cannot be reached at its old address, so with `announce` it also connects to each higher id that
+has never connected to it.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
+
+import msgspec
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import ConfigError, FlyqError
@@ -31,6 +36,10 @@ MIN_BACKOFF, REFUSED_BACKOFF = 0.05, 5.0
 """Seconds between dials: after a loss, and when the peer is not who it should be."""
 CHALLENGE_TIMEOUT = 1.0
 """A link whose node seems to have started anew must show that it lives by then, or gives way."""
+ANNOUNCE_SECONDS = 3.0
+"""Time for a higher id to connect first. If both sides connect at once, both connections may be closed."""
+REMOVAL_SECONDS = 2.0
+"""A removed peer keeps its link for this long, so that it can learn of its removal."""
 LATE = 0.2
 """A timer that late means that the loop stood still."""
 
@@ -60,7 +69,7 @@ class _Incoming(Link):
 class TlsTransport:
     """See `transport.Transport` and the module. `peers` are the other nodes; `listen` port 0 takes a free one. Without
     `tls` everything is in plain text and the hello alone says who a peer is: on loopback, or with `insecure`.
-    `on_refused` is told when a peer's host says that nobody listens at its address."""
+    `on_refused` is told when a peer's host says that nobody listens at its address. For `voters`, see `Hello`."""
 
     def __init__(
         self,
@@ -73,14 +82,20 @@ class TlsTransport:
         rng: random.Random | None = None,
         insecure: bool = False,
         on_refused: Callable[[int], None] | None = None,
+        announce: bool = False,
+        voters: tuple[int, ...] = (),
     ) -> None:
         self.identity = identity
+        self._announce = announce
+        self._voters = voters
         self._settings = settings
         self._refusals = Refusals(settings.name)
         self._insecure = insecure
         self._on_refused = on_refused
         self._listen = listen
-        self._peers = dict(peers)
+        self._configured = dict(peers)
+        self._peers = {peer: [address] for peer, address in peers.items()}  # the address that last worked is first
+        self._accepted: set[int] = set()
         self._tls = tls
         self._rng = rng or random.Random()
         self._receiver: Receiver | None = None
@@ -126,8 +141,19 @@ class TlsTransport:
         except OSError as error:
             raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
 
-    def set_peer(self, node_id: int, address: Address) -> None:
-        self._peers[node_id] = address
+    def set_peer(self, node_id: int, address: Address | None) -> None:
+        """Accept the peer, and try `address` as well as its configured one: either may be outdated."""
+        known = self._peers.get(node_id)
+        addresses = [at for at in dict.fromkeys((address, self._configured.get(node_id))) if at is not None]
+        if known is None or set(known) != set(addresses):
+            self._peers[node_id] = addresses
+        if known is None and self._ticker is not None and not self._stopped:
+            self._reach(node_id)
+
+    def remove_peer(self, node_id: int) -> None:
+        """Refuse the peer from now on."""
+        if self._peers.pop(node_id, None) is not None:
+            asyncio.get_running_loop().call_later(REMOVAL_SECONDS, self.disconnect, node_id)
 
     async def start(self, receiver: Receiver) -> None:
         if self._server is None:
@@ -137,10 +163,16 @@ class TlsTransport:
         await self._server.start_serving()
         self._schedule_tick()
         for peer in sorted(self._peers):
-            if peer < self.identity.node_id:
-                self._spawn(self._dial_forever(peer))
-            elif self._on_refused is not None:
-                self._spawn(self._knock_forever(peer))
+            self._reach(peer)
+
+    def _reach(self, peer: int) -> None:
+        if peer < self.identity.node_id:
+            self._spawn(self._dial_forever(peer))
+            return
+        if self._on_refused is not None:
+            self._spawn(self._knock_forever(peer))
+        if self._announce:
+            self._spawn(self._announce_to(peer))
 
     async def stop(self) -> None:
         self._stopped = True
@@ -203,7 +235,9 @@ class TlsTransport:
             peer = hello.node_id
             await self._settle_duplicates(peer, hello)
             link.say_hello(self._own_hello())
+            self._check_voters(hello)  # after the hello, so that both sides can log the reason
             self._strangers.pop(link, None)
+            self._accepted.add(peer)
             await self._run(link, peer, hello)
         except RefusedError as error:
             if not (link.silent and link.closed.done()):  # somebody who only knocked
@@ -215,7 +249,9 @@ class TlsTransport:
     async def _dial_forever(self, peer: int) -> None:
         backoff = MIN_BACKOFF
         first = 0  # which address of the peer's name is tried first
-        while not self._stopped:
+        while not self._stopped and peer in self._peers:
+            if (link := self._links.get(peer)) is not None:  # the peer has announced itself
+                await asyncio.shield(link.closed)
             try:
                 if await self._dial(peer, first):
                     backoff = MIN_BACKOFF
@@ -226,6 +262,17 @@ class TlsTransport:
                     backoff = REFUSED_BACKOFF if error.refusal is not Refusal.TLS else self._settings.max_backoff
             await asyncio.sleep(backoff * (0.5 + self._rng.random()))
             backoff = min(backoff * 2, self._settings.max_backoff)
+
+    async def _announce_to(self, peer: int) -> None:
+        failures = 0
+        await asyncio.sleep(ANNOUNCE_SECONDS)
+        while not self._stopped and peer in self._peers and peer not in self._accepted:
+            try:
+                await self._dial(peer, failures)
+            except RefusedError as error:
+                failures += 1
+                self._note(error, peer, "dialed")
+            await asyncio.sleep(ANNOUNCE_SECONDS * (0.5 + self._rng.random()))
 
     async def _dial(self, peer: int, first: int) -> bool:
         """One link to `peer`, until it ends. False: there was none."""
@@ -239,28 +286,44 @@ class TlsTransport:
             link.trust()
             link.say_hello(self._own_hello())
             hello = await heard(link, self.identity, self._peers, peer)
+            self._check_voters(hello)
             await self._settle_duplicates(peer, hello)
             await self._run(link, peer, hello)
             return True
+        except RefusedError:
+            self._peers.get(peer, []).reverse()  # another process may have taken over an outdated address
+            raise
         finally:
             link.abort()
 
     async def _connect(self, peer: int, protocol: asyncio.BaseProtocol, first: int = 0) -> bool:
         """A bare connection; False: there is none."""
-        try:
-            await dial(lambda: protocol, *self._peers[peer], timeout=DIAL_TIMEOUT, first=first)
-        except ConnectionRefusedError:
-            if self._on_refused is not None and peer not in self._links:
-                self._on_refused(peer)
-            return False
-        except OSError:
-            return False
-        return True
+        addresses, refusals = self._peers.get(peer, []), 0
+        for address in tuple(addresses):
+            try:
+                await dial(lambda: protocol, *address, timeout=DIAL_TIMEOUT, first=first)
+            except OSError as error:
+                refusals += isinstance(error, ConnectionRefusedError)
+            else:
+                addresses.sort(key=address.__ne__)
+                return True
+        if 0 < refusals == len(addresses) and self._on_refused is not None and peer not in self._links:
+            self._on_refused(peer)
+        return False
+
+    def _check_voters(self, hello: Hello) -> None:
+        if hello.voters != self._voters:
+            theirs, ours = (list(voters) or "of `cluster init`" for voters in (hello.voters, self._voters))
+            raise RefusedError(
+                Refusal.VOTERS,
+                f"node {hello.node_id} has the voters {theirs}, but this node has the voters {ours}; run `flyq admin "
+                "cluster grow` for every broker",
+            )
 
     async def _knock_forever(self, peer: int) -> None:
         """Of a peer that dials: is anybody there, while there is no link (B5)?"""
         backoff = MIN_BACKOFF
-        while not self._stopped:
+        while not self._stopped and peer in self._peers:
             if (link := self._links.get(peer)) is not None:
                 await asyncio.shield(link.closed)
                 backoff = MIN_BACKOFF
@@ -283,7 +346,7 @@ class TlsTransport:
 
     async def _run(self, link: Link, peer: int, hello: Hello) -> None:
         """A link that stands, until it ends."""
-        if self._stopped or link.closed.done():
+        if self._stopped or link.closed.done() or peer not in self._peers:
             return
         assert self._receiver is not None
         earlier = self._links.get(peer)
@@ -302,7 +365,7 @@ class TlsTransport:
 
     def _own_hello(self) -> Hello:
         assert self._receiver is not None
-        return self._receiver.own_hello()
+        return msgspec.structs.replace(self._receiver.own_hello(), voters=self._voters)
 
     def _broken(self, peer: int, error: FlyqError) -> None:
         self._note(RefusedError(Refusal.FRAME, error.message), peer, "connected")

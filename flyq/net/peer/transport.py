@@ -36,6 +36,8 @@ class Hello(msgspec.Struct, frozen=True):
     incarnation: int
     life: bytes
     rejoin: bool = False
+    voters: tuple[int, ...] = ()
+    """Sent only once the voter set has grown; both sides must then name the same one (RF21)."""
 
 
 class Refusal(enum.Enum):
@@ -51,6 +53,8 @@ class Refusal(enum.Enum):
     """The hello names another cluster."""
     VERSION = "version"
     """The peer speaks another version of the protocol."""
+    VOTERS = "voters"
+    """The peer has another voter set."""
     DUPLICATE = "duplicate"
     """Another process with this node id is connected and alive."""
     FRAME = "frame"
@@ -98,7 +102,8 @@ class Transport(Protocol):
 
 
 def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
-    return encode([protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.life, hello.rejoin])
+    fields = [protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.life, hello.rejoin]
+    return encode([*fields, list(hello.voters)] if hello.voters else fields)
 
 
 class WrongVersion(InvalidRequest):
@@ -115,9 +120,12 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
             f"the peer uses protocol {fields[0]} and this port {protocol}: check its FlyQ version and the configured "
             "ports"
         )
+    voters = fields.pop() if len(fields) == 7 and type(fields[6]) is list and fields[6] else []
+    if any(type(voter) is not int for voter in voters):
+        raise InvalidRequest("a hello's voters must be node ids")
     if [type(field) for field in fields[1:]] != [str, int, int, bytes, bool]:
         raise InvalidRequest("a hello must contain cluster id, node id, incarnation, process instance and rejoin flag")
-    hello = Hello(*fields[1:])
+    hello = Hello(*[*fields[1:], tuple(voters)])
     if len(hello.cluster_id.encode()) > MAX_CLUSTER_ID or not 0 <= hello.node_id <= MAX_NODE_ID:
         raise InvalidRequest("a hello's cluster id or node id is out of range")
     if not 0 <= hello.incarnation < 2**63 or len(hello.life) != LIFE_SIZE:

@@ -103,9 +103,11 @@ class Election:
         return state.full and not state.term_pending() and not state.writer_stalled and state.installing is None
 
     def on_timeout(self, now: int) -> None:
-        """Start a PreVote."""
+        """Start a PreVote. An observer only forgets the leader."""
         self.reset_timer(now)
-        if self._eligible():
+        if self._config.observer:
+            self.step_down(now)
+        elif self._eligible():
             # Defect no-prevote: an isolated node keeps raising its term, and deposes the leader when it returns.
             self._library.step_down()
             self._start_round(Role.PRE_CANDIDATE, (self._state.log.last_index, self._state.log.last_term))

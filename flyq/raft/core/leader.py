@@ -22,6 +22,7 @@ class Leader:
         self._config, self._state, self._peers, self._library = state.config, state, peers, library
         self._outcomes = outcomes
         self.progress = {peer: Progress(peer, state, peers, library) for peer in peers.by_id}
+        self.observers = {peer: Progress(peer, state, peers, library) for peer in peers.observers}
         inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)  # the last entry is the no-op
         self.pending = PendingTable(self._config.max_pending_bytes, inherited)
         self._elected_at = self._heartbeat_at = now
@@ -51,18 +52,22 @@ class Leader:
             self._heartbeat_at = now + self._config.heartbeat_ms * MS
         for peer in self._peers.connected():
             self.progress[peer].send(now, heartbeat)
+        for progress in self.observers.values():
+            progress.send(now, heartbeat)
 
     def on_reply(self, peer: int, response: AppendReply | SnapshotReply, now: int) -> None:
         """Handle a follower's response."""
         if response.term != self._state.term:  # Defect stale-response: responses of earlier terms count.
             return
-        if not response.rejoin:  # Defect receipt-time: responses buffered during a stall keep a deposed leader alive.
+        voter = peer in self.progress
+        # Defect receipt-time: responses buffered during a stall keep a deposed leader alive.
+        if voter and not response.rejoin:
             self._confirmed[peer] = max(self._confirmed[peer], min(response.sent_at, now))
-        progress = self.progress[peer]
+        progress = self.progress[peer] if voter else self.observers[peer]
         if isinstance(response, AppendReply):
             before = max(progress.match, self._state.commit)
             progress.on_reply(response)
-            if progress.match > before:
+            if voter and progress.match > before:
                 self.advance_commit()
             if peer in self._targets:
                 self._send_timeout_now(peer)
@@ -83,9 +88,17 @@ class Leader:
             self._targets.remove(peer)
             self._add_target()
 
+    def on_observer_changed(self, peer: int) -> None:
+        """Start or stop replicating to an observer."""
+        if peer in self._peers.observers:
+            self.observers[peer] = Progress(peer, self._state, self._peers, self._library)
+        else:
+            self.observers.pop(peer, None)
+
     def snapshot_in_transit(self) -> int | None:
         """The index of the oldest snapshot that is being sent."""
-        return min((p.sender.snapshot.index for p in self.progress.values() if p.sender is not None), default=None)
+        followers = (*self.progress.values(), *self.observers.values())
+        return min((p.sender.snapshot.index for p in followers if p.sender is not None), default=None)
 
     # -- lease and timeouts -----------------------------------------------------------------------------------
 

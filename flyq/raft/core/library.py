@@ -43,7 +43,7 @@ def _forbid(*args: object, **kwargs: object) -> NoReturn:
     raise RaftBroken("PySyncObj called a function that FlyQ disables; this is a bug in FlyQ, please report it")
 
 
-class _Voter(int, Node):  # type: ignore[misc]
+class _Node(int, Node):  # type: ignore[misc]
     """A node that hashes and compares as its id, so plain ids work as keys of the library's tables."""
 
 
@@ -120,7 +120,7 @@ class _Transport(Transport):  # type: ignore[misc]
         super().__init__(None, None, [])
         self.sent: list[dict[str, Any]] = []
 
-    def send(self, node: _Voter, message: dict[str, Any]) -> None:
+    def send(self, node: _Node, message: dict[str, Any]) -> None:
         self.sent.append(message)
 
     def take(self) -> list[dict[str, Any]]:
@@ -150,7 +150,8 @@ class Library:
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state
-        self._nodes = {node: _Voter(node) for node in state.config.voters}
+        self._nodes = {node: _Node(node) for node in state.config.voters}
+        self._other_voters = [node for node in self._nodes if node != state.config.node_id]
         self._journal, self._transport = _Journal(state), _Transport()
         self._voted: set[int] = set()
         conf = pysyncobj.SyncObjConf(
@@ -166,7 +167,7 @@ class Library:
             connectionTimeout=5 * _NEVER,
             leaderFallbackTimeout=5 * _NEVER,
         )
-        own = self._nodes[state.config.node_id]
+        own = self._nodes.get(state.config.node_id)  # None makes it a read-only node, which never votes or campaigns
         # The constructor reconfigures a resolver that the application's own PySyncObj objects share.
         dns_settings = vars(globalDnsResolver()).copy()
         self._raft = raft = _SyncObj(own, self._nodes.values(), conf, transport=self._transport)
@@ -182,6 +183,16 @@ class Library:
     def _deliver(self, peer: int, message: dict[str, Any]) -> list[dict[str, Any]]:
         self._transport._onMessageReceived(self._nodes[peer], message)
         return self._transport.take()
+
+    def add_observer(self, peer: int) -> None:
+        """Add a read-only node, which gets appends and is not counted (RF20)."""
+        node = self._nodes[peer] = _Node(peer)
+        self._transport._onReadonlyNodeConnected(node)
+        self._transport._onNodeDisconnected(node)  # see `build_append`
+
+    def remove_observer(self, peer: int) -> None:
+        """Forget a read-only node and its indexes."""
+        self._transport._onReadonlyNodeDisconnected(self._nodes.pop(peer))
 
     # -- terms and elections ----------------------------------------------------------------------------------
 
@@ -291,10 +302,10 @@ class Library:
 
     def advance_commit(self) -> None:
         """Let the leader commit what a majority has stored."""
-        state, matches = self._state, sorted(self.match.values(), reverse=True)
+        state, matches = self._state, sorted([self.match[node] for node in self._other_voters], reverse=True)
         # Defect leader-counted-early: the leader counts itself before its fsync. It is shown only what is durable
         # here, or on a majority without the leader.
-        visible = max([state.durable, *matches[len(self._nodes) // 2 :]])
+        visible = max([state.durable, *matches[len(state.config.voters) // 2 :]])
         for index in (visible, *(match for match in matches if match < visible)):
             if index <= state.commit:
                 break

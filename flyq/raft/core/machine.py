@@ -57,7 +57,9 @@ class Machine:
         self._election = Election(state, self._peers, self._library, now, random)
         self._follower = Follower(state, self._peers, self._library)
         self._leader: Leader | None = None
-        self._rejoin = None if boot.full else self._new_rejoin(loss_accepted=boot.loss_accepted)
+        self._rejoin = None if boot.full or config.observer else self._new_rejoin(loss_accepted=boot.loss_accepted)
+        if config.observer and not boot.full:  # nothing relied on what it may have lost
+            state.set_marker(True)
         self.log, self.peers, self.others = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
         self._restore: SnapshotData | None = None
@@ -69,7 +71,7 @@ class Machine:
         if isinstance(event, events.Tick):
             self._on_tick(now)
         elif isinstance(event, events.Received):
-            if self.peers[event.peer].life == event.life:
+            if self._peers.life(event.peer) == event.life and self._accepts(event.peer, event.message):
                 self._on_message(event.peer, event.message, now)
         elif isinstance(event, events.StepDone):
             self._on_step_done(event, now)
@@ -147,6 +149,12 @@ class Machine:
         elif now >= self._election.deadline():
             self._election.on_timeout(now)
 
+    def _accepts(self, peer: int, message: messages.Message) -> bool:
+        """Voters and observers exchange nothing but the log (RF20)."""
+        if peer not in self.peers:
+            return isinstance(message, (messages.AppendReply, messages.SnapshotReply))
+        return not self.config.observer or isinstance(message, (messages.Append, messages.SnapshotChunk))
+
     def _on_message(self, peer: int, message: messages.Message, now: int) -> None:
         state, election = self._state, self._election
         # Defect response-term-ignored: a higher term in a response does not make a node step down.
@@ -207,6 +215,9 @@ class Machine:
             self._follower.acknowledge(self.leader)
 
     def _on_connection_changed(self, event: events.PeerUp | events.PeerDown) -> None:
+        if event.peer not in self.peers:
+            self._on_observer_changed(event)
+            return
         restarted = False
         if isinstance(event, events.PeerUp):
             restarted = self._peers.connect(event)
@@ -217,6 +228,15 @@ class Machine:
             self._rejoin.on_peer_restarted(event.peer)
         if self._leader is not None:
             self._leader.on_connection_changed(event.peer, restarted=restarted)
+
+    def _on_observer_changed(self, event: events.PeerUp | events.PeerDown) -> None:
+        if isinstance(event, events.PeerUp):
+            self._peers.observers[event.peer] = event.life
+            self._library.add_observer(event.peer)
+        elif self._peers.observers.pop(event.peer, None) is not None:
+            self._library.remove_observer(event.peer)
+        if self._leader is not None:
+            self._leader.on_observer_changed(event.peer)
 
     def _new_rejoin(self, *, loss_accepted: bool) -> Rejoin:
         nonce = int(self._random() * 2**53)
@@ -266,7 +286,7 @@ class Machine:
 
     @property
     def progress(self) -> dict[int, Progress]:
-        """Replication state by follower; empty unless this node leads."""
+        """Replication state by voter; empty unless this node leads."""
         return self._leader.progress if self._leader else {}
 
     def has_lease(self, now: int) -> bool:
@@ -287,6 +307,7 @@ class Machine:
 
     def status(self, now: int | None = None) -> Status:
         """The node's status at `now`, or at the last event."""
+        followers = self._leader.progress | self._leader.observers if self._leader else {}
         return Status(
             node_id=self.id,
             role=self.role,
@@ -298,7 +319,7 @@ class Machine:
             durable=self.durable,
             last_index=self.log.last_index,
             base_index=self.log.base_index,
-            matched={peer: progress.match for peer, progress in self.progress.items()},
+            matched={peer: progress.match for peer, progress in followers.items()},
             pending_proposals=len(self._leader.pending) if self._leader else 0,
             writer_stalled=self._state.writer_stalled,
         )

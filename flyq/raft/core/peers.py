@@ -1,4 +1,4 @@
-"""The other voters: which are connected, and the messages waiting to be sent to them."""
+"""The other nodes: which are connected, and the messages waiting to be sent to them."""
 
 from __future__ import annotations
 
@@ -26,12 +26,19 @@ class Peers:
     def __init__(self, state: PersistentState) -> None:
         self._state = state
         self.by_id = {node: Peer() for node in state.config.voters if node != state.config.node_id}
+        self.observers: dict[int, bytes] = {}
+        """The `life` of each connected observer."""
         self.majority = len(state.config.voters) // 2 + 1
         self._outgoing: list[tuple[int, Message]] = []
         self._held: dict[tuple[int, type[Message]], tuple[int, Message]] = {}
 
+    def life(self, node: int) -> bytes | None:
+        """The connected process of a voter or observer."""
+        peer = self.by_id.get(node)
+        return self.observers.get(node) if peer is None else peer.life
+
     def connected(self) -> list[int]:
-        """The ids of the connected peers."""
+        """The ids of the connected voters."""
         return [node for node, peer in self.by_id.items() if peer.life is not None]
 
     def connect(self, hello: PeerUp) -> bool:
@@ -46,7 +53,8 @@ class Peers:
             peer.rejoined_life = hello.life
         reused = hello.incarnation == peer.incarnation and peer.incarnation_life not in (None, hello.life)
         if hello.life != peer.rejoined_life and (reused or hello.incarnation < peer.incarnation):
-            self.send(hello.peer, RejoinDemand(self._state.term, hello.incarnation))
+            if not self._state.config.observer:
+                self.send(hello.peer, RejoinDemand(self._state.term, hello.incarnation))
         elif hello.incarnation >= peer.incarnation:
             peer.incarnation, peer.incarnation_life = hello.incarnation, hello.life
         return restarted
@@ -67,7 +75,7 @@ class Peers:
 
     def send(self, node: int, message: Message, after: int = 0) -> None:
         """Send once the term and step `after` are durable. Only the newest message of each type is held (RF1b)."""
-        if self.by_id[node].life is None:
+        if self.life(node) is None:
             return
         after = max(after, self._state.term_seq)
         if after > self._state.done_seq:

@@ -112,6 +112,7 @@ class PeerNetwork:
         tls: PeerTls | None,
         *,
         insecure: bool = False,
+        announce: bool = False,
         incarnation: int = 0,
         settings: LinkSettings = PEER,
         transport: PeerTransport | None = None,
@@ -131,6 +132,7 @@ class PeerNetwork:
                 rng=rng,
                 insecure=insecure,
                 on_refused=self.peer_refused,
+                announce=announce,
             )
         self._transport = transport
         self._receiver: PeerReceiver | None = None
@@ -174,10 +176,15 @@ class PeerNetwork:
             await asyncio.wait(list(self._tasks), timeout=STOP_SECONDS)
         await self._transport.stop()
 
-    def set_peer(self, peer: int, address: Address) -> None:
-        """A peer is at another address from now on."""
+    def set_peer(self, peer: int, address: Address | None) -> None:
+        """See `TlsTransport.set_peer`."""
         if self._tls_transport is not None:
             self._tls_transport.set_peer(peer, address)
+
+    def remove_peer(self, peer: int) -> None:
+        """See `TlsTransport.remove_peer`."""
+        if self._tls_transport is not None:
+            self._tls_transport.remove_peer(peer)
 
     def connected(self, peer: int) -> bool:
         """Is there a link to it?"""

@@ -26,7 +26,7 @@ from flyq.raft.machine_types import (
     Tick,
     Truncate,
 )
-from flyq.raft.messages import Message, decode, encode
+from flyq.raft.messages import Append, Message, SnapshotChunk, decode, encode
 from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Checker, Violation, demand
 from tests.sim.raft.config import MS, SECOND, Swarm, swarm
@@ -45,11 +45,13 @@ class Cluster:
         world: Swarm | None = None,
     ) -> None:
         self.rng = random.Random(seed)
-        self.world = world or swarm(self.rng)
+        self.world = world or swarm(self.rng, observers=(0, 1, 0, 3)[seed % 4])
         self.now = 0
         self.steps = 0
         self.checker = Checker(self.world.nodes)
-        self.nodes = [Node(n, self.rng.randrange(2**32), make, make_store) for n in range(self.world.nodes)]
+        numbers = range(self.world.nodes + self.world.observers)
+        self.nodes = [Node(n, self.rng.randrange(2**32), make, make_store) for n in numbers]
+        self.voters = self.nodes[: self.world.nodes]
         self.connected: set[frozenset[int]] = set()
         self.cut: dict[tuple[int, int], int] = {}  # (from, to): until when nothing passes
         self.storm_until = 0
@@ -60,7 +62,11 @@ class Cluster:
         self._heap: list[tuple[int, int, str, tuple[Any, ...]]] = []
         self._order = 0
         self._tickets = 0
-        for node in self.nodes:
+        for node in self.nodes[self.world.nodes :]:  # observers join a running cluster with an empty disk
+            node.fs.make_dirs("/d")
+            node.full_on_disk = False
+            self.at(self.rng.randrange(3 * SECOND), "start", node)
+        for node in self.voters:
             node.initialise()
             self.at(self.rng.randrange(500 * MS), "start", node)
         self.at(self.world.propose_every, "propose")
@@ -99,7 +105,8 @@ class Cluster:
     def config(self, node: Node) -> RaftConfig:
         return RaftConfig(
             node_id=node.number,
-            voters=tuple(range(len(self.nodes))),
+            voters=tuple(range(len(self.voters))),
+            observer=node not in self.voters,
             election_max_ms=self.world.election_max_ms,
             max_command_bytes=100,
             batch_bytes=self.world.batch_bytes,
@@ -194,6 +201,8 @@ class Cluster:
             self._check_lease(node)
         for peer, message in ready.messages:
             self.checker.sent(node.number, node.disk, node.full_on_disk, peer, message)
+            if peer >= len(self.voters):
+                demand(isinstance(message, Append | SnapshotChunk), f"RF20: observer {peer} is sent {message}")
             self.send(node, self.nodes[peer], message)
         self._take_commit(node, ready)
         for outcome in ready.outcomes:
@@ -207,6 +216,9 @@ class Cluster:
     def _check_role(self, node: Node) -> None:
         machine = node.machine
         assert machine is not None
+        if node not in self.voters:
+            passive = machine.role is Role.FOLLOWER and machine.vote is None
+            demand(passive, f"RF20: observer {node.number} takes part in an election")
         if machine.role is not Role.LEADER or machine.term in self.checker.leaders:
             if machine.role is Role.LEADER:
                 self.checker.leads(node.number, node.life, machine.term, None)
@@ -226,7 +238,7 @@ class Cluster:
     def _check_votes(self, candidate: int, term: int) -> None:
         """RF8: a majority of disks holds the vote, as far as they have not gone on to a later term."""
         votes = 0
-        for node in self.nodes:
+        for node in self.voters:
             disks = (node.disk, *self.checker.wiped.get(node.number, ()))
             votes += any(disk.term > term or (disk.term, disk.vote) == (term, candidate) for disk in disks)
         demand(votes >= self.checker.majority, f"RF8: {candidate} leads term {term} with {votes} votes")
@@ -277,7 +289,7 @@ class Cluster:
         first = max(node.seen_commit, machine.log.base_index) + 1
         if ready.commit >= first:
             entries = machine.entries(first, ready.commit)
-            self.checker.commits(node.number, entries, self.nodes)
+            self.checker.commits(node.number, entries, self.voters)
             leads = machine.role is Role.LEADER and machine.term > 0
             if leads and entries and entries[-1].index == len(self.checker.committed) - 1:
                 demand(entries[-1].term == machine.term, f"RF1: {entries[-1]} committed by counting in {machine.term}")
@@ -383,7 +395,7 @@ class Cluster:
             self.give(receiver, Received(sender, sender_life, message))
 
     def dial(self, a: Node, b: Node) -> None:
-        if a is not b:
+        if a is not b and (a in self.voters or b in self.voters):
             self.after(MS + self.rng.randrange(20 * MS), "connect", a, b)
 
     def _on_connect(self, a: Node, b: Node) -> None:

@@ -49,6 +49,8 @@ class Swarm:
     election_max_ms: int
     codec: bool
     """Messages go through their bytes."""
+    observers: int = 0
+    """Nodes that do not vote, numbered after the `nodes` voters."""
 
 
 def quiet(nodes: int = 3) -> Swarm:
@@ -72,7 +74,7 @@ def quiet(nodes: int = 3) -> Swarm:
     )
 
 
-def swarm(rng: random.Random) -> Swarm:
+def swarm(rng: random.Random, observers: int = 0) -> Swarm:
     """Draw a world."""
     chosen = {name: weight for name, weight in FAULTS.items() if rng.random() < 0.5}
     if not chosen:
@@ -93,4 +95,5 @@ def swarm(rng: random.Random) -> Swarm:
         batch_bytes=rng.choice((100, 300, 5000)),
         election_max_ms=rng.choice((1050, 1300, 2000)),
         codec=rng.random() < 0.2,
+        observers=observers,
     )

@@ -109,9 +109,9 @@ class FaultyCluster(Cluster):
 
     def do_wipe(self) -> None:
         """A disk is replaced by an empty one; as many as the rules can bear (RF18)."""
-        lost = sum(not n.full_on_disk for n in self.nodes)
+        lost = sum(not n.full_on_disk for n in self.voters)
         node = self._any()
-        if not node.full_on_disk or lost + 1 > (len(self.nodes) - 1) // 2:
+        if not node.full_on_disk or (node in self.voters and lost + 1 > (len(self.voters) - 1) // 2):
             return
         if node.machine is not None:
             self.stop(node, power=False)

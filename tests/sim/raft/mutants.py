@@ -146,6 +146,23 @@ EDITS = {
         Rejoin, "_store_vote", "= self._state.vote_seq", "= self.marker_seq = self._state.set_marker(True)"
     ),
     "RejoiningCounts": Edit(Progress, "on_reply", "if response.rejoin", "if False"),
+    "ObserverCommits": Edit(
+        Leader,
+        "on_reply",
+        "if voter and progress.match > before:",
+        "if not voter and progress.match > before:\n"
+        "                self._state.raise_commit(min(progress.match, self._state.durable))\n"
+        "            if progress.match > before:",
+    ),
+    "ObserverReplacesLeadersDisk": Edit(Library, "advance_commit", "self._other_voters", "self.match"),
+    "ObserverExtendsLease": Edit(
+        Leader, "on_reply", "if voter and not", "if self._confirmed.setdefault(peer, -1) and not"
+    ),
+    "ObserverCampaigns": Edit(Election, "on_timeout", "self._config.observer", "False"),
+    "ObserverAskedToVote": Edit(
+        Election, "_start_round", "self._peers.by_id", "(*self._peers.by_id, *self._peers.observers)"
+    ),
+    "ObserverForgottenByNewLeader": Edit(Leader, "__init__", "in peers.observers", "in ()"),
 }
 # Random seeds do not find these two; scripted scenarios in tests/unit/raft/test_cluster_stories.py do.
 OLD_REPLIES_COUNT = Edit(Leader, "on_reply", "response.term != self._state.term", "False")
