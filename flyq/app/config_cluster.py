@@ -16,7 +16,7 @@ from flyq.security.tls.identity import Identity, parse_identity
 PEER_PORT = 7172
 RAFT_PORT = 7173
 SIZES = (1, 3, 5)
-"""Brokers that a cluster may have: all of them vote, and an even number bears no more failures than one less."""
+"""Numbers of voters. An even number tolerates no more failures than the odd number below it."""
 MAX_MEMBERS = 16
 """Of a list that is read at all."""
 
@@ -24,9 +24,15 @@ _MEMBER = re.compile(r"(0|[1-9][0-9]{0,9})@((?:\w+://)?(?:\[[0-9A-Fa-f:.%]+\]|[^
 
 
 class ClusterSection(msgspec.Struct, frozen=True):
-    """All brokers of the cluster, the same on each of them; none = a broker that stands alone."""
+    """`brokers` are the voters, or empty for a standalone broker. `observer` is the own entry of a non-voter."""
 
     brokers: tuple[str, ...] = ()
+    observer: str = ""
+    grown: bool = False
+
+    def entry(self, broker_id: int) -> Member:
+        """This broker's own addresses."""
+        return parse_member(self.observer) if self.observer else self.members()[broker_id]
 
     def members(self) -> dict[int, Member]:
         """By id. Raises `ConfigError`."""
@@ -100,9 +106,9 @@ def members(value: object) -> tuple[str, ...]:
 
 def check_cluster(broker_id: int, cluster_id: str, cluster: ClusterSection, peer: PeerSection) -> None:
     """Raise `ConfigError` for a cluster that must not be started; a broker alone needs nothing of this."""
-    if not cluster.brokers:
+    if not cluster.brokers and not cluster.observer:
         return
-    check_membership(broker_id, cluster_id, cluster.members())
+    check_membership(broker_id, cluster_id, cluster.members(), cluster.entry(broker_id) if cluster.observer else None)
     if peer.port == peer.raft_port or not (peer.port and peer.raft_port):
         raise ConfigError(
             f"peer.port is {peer.port} and peer.raft_port is {peer.raft_port}: they must be different and nonzero, "
@@ -122,10 +128,17 @@ def check_cluster(broker_id: int, cluster_id: str, cluster: ClusterSection, peer
         )
 
 
-def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member]) -> None:
+def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member], observer: Member | None = None) -> None:
     """Raise `ConfigError` when these brokers cannot be a cluster that `broker_id` belongs to."""
     if len(known) not in SIZES:
-        raise ConfigError(f"a cluster must have {_sizes()} brokers, but cluster.brokers names {len(known)}")
+        raise ConfigError(
+            f"a cluster must have {_sizes()} brokers, but cluster.brokers names {len(known)}; add further "
+            "brokers with `flyq admin brokers add`"
+        )
+    if observer is not None:
+        if observer.broker_id != broker_id or broker_id in known:
+            raise ConfigError(f"cluster.observer must name this broker, {broker_id}, and cluster.brokers must not")
+        known = {**known, broker_id: observer}
     if broker_id not in known:
         raise ConfigError(f"cluster.brokers names {sorted(known)}, but not this broker: broker.id is {broker_id}")
     taken: dict[tuple[str, int], str] = {}

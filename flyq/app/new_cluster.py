@@ -29,6 +29,7 @@ from flyq.security.authn.scram import SALT_BYTES, make_credential
 from flyq.security.authn.verifier import write_verifier
 from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
 from flyq.security.tls.identity import Identity
+from flyq.storage.datadir.voters import VoterSet, write_voters
 
 FIRST_USER = "admin"
 _STAGE = ".new-cluster"
@@ -149,7 +150,7 @@ def write_cluster(fs: FileSystem, folder: str, plan: Plan, now: datetime.datetim
         client = {"bootstrap_servers": plan.bootstrap_servers}
         if plan.security:
             client |= {"authority": "authority.pem", "user": FIRST_USER, "password": password}
-        write_private(f"{stage}/client.toml", _toml({"client": client}))
+        write_private(f"{stage}/client.toml", encode_toml({"client": client}))
         fs.sync_dir(stage)
         for name in sorted(fs.list_dir(stage), key=lambda name: name == "client.toml"):
             fs.rename(f"{stage}/{name}", f"{folder}/{name}")
@@ -172,6 +173,7 @@ def _write_broker(
         write_durably(fs, f"{folder}/authority.pem", authority.certificate)
         _write_pair(fs, f"{folder}/node.pem", f"{folder}/node.key", pair)
     MemberStore(fs, f"{folder}/data/raft", plan.cluster_id, broker_id).initialise()
+    write_voters(fs, f"{folder}/data", VoterSet(tuple(sorted(each.member.broker_id for each in plan.brokers))))
     write_durably(fs, f"{folder}/flyq.toml", configuration(plan, broker))
 
 
@@ -192,7 +194,7 @@ def configuration(plan: Plan, broker: NewBroker) -> bytes:
         listen["insecure"] = True
     if plan.names and not plan.security:  # otherwise the certificate lists them
         listen["names"] = plan.names
-    return _toml(
+    return encode_toml(
         {
             "broker": me,
             "listen": listen,
@@ -207,7 +209,7 @@ def _write_pair(fs: FileSystem, certificate: str, key: str, pair: KeyPair) -> No
     write_private(key, pair.key)
 
 
-def _toml(document: Mapping[str, Mapping[str, object]]) -> bytes:
+def encode_toml(document: Mapping[str, Mapping[str, object]]) -> bytes:
     """Strings, numbers, booleans and lists of strings are written in TOML as in JSON."""
     parts = []
     for section, values in document.items():

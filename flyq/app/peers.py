@@ -31,7 +31,7 @@ WARN_DAYS = 30
 
 
 class PeerSetup(NamedTuple):
-    """`peers` and `raft_peers` are the other brokers; `tls` None = plain text."""
+    """`peers` and `raft_peers` are the other voters; `tls` None = plain text."""
 
     identity: Identity
     listen: Address
@@ -39,11 +39,7 @@ class PeerSetup(NamedTuple):
     peers: dict[int, Address]
     raft_peers: dict[int, Address]
     tls: PeerTls | None
-
-    @property
-    def voters(self) -> tuple[int, ...]:
-        """All brokers of the cluster."""
-        return tuple(sorted((self.identity.node_id, *self.peers)))
+    voters: tuple[int, ...]
 
 
 def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup | None:
@@ -62,6 +58,7 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
         peers={member.broker_id: Address(member.host, member.port) for member in others},
         raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in others},
         tls=_tls(config, identity, fs, clock) if peer.tls else None,
+        voters=tuple(sorted(known)),
     )
 
 
@@ -147,12 +144,23 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
 def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
     """Transports for both ports."""
     me, insecure = setup.identity.node_id, config.peer.insecure
-    mine = config.cluster.members()[me]
+    mine = config.cluster.entry(me)
+    voters = setup.voters if config.cluster.grown else ()
     return ClusterParts(
         voters=setup.voters,
-        raft=TlsTransport(setup.identity, setup.raft_listen, setup.raft_peers, setup.tls, insecure=insecure),
-        network=PeerNetwork(me, setup.identity.cluster_id, setup.listen, setup.peers, setup.tls, insecure=insecure),
-        endpoint=BrokerEndpoint(mine.host, mine.port),
+        raft=TlsTransport(
+            setup.identity,
+            setup.raft_listen,
+            setup.raft_peers,
+            setup.tls,
+            insecure=insecure,
+            announce=True,
+            voters=voters,
+        ),
+        network=PeerNetwork(
+            me, setup.identity.cluster_id, setup.listen, setup.peers, setup.tls, insecure=insecure, announce=True
+        ),
+        endpoints={"peer": BrokerEndpoint(mine.host, mine.port), "raft": BrokerEndpoint(mine.host, mine.raft_port)},
     )
 
 

@@ -51,6 +51,7 @@ from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translated
 from flyq.storage.datadir.disk_reserve import DiskReserve
+from flyq.storage.datadir.voters import check_not_growing
 from flyq.storage.manager import LogManager
 from flyq.telemetry.metrics import Metrics
 
@@ -129,6 +130,7 @@ class BrokerCore:
         `StorageFull`, `StorageFailed`, `ConfigError`."""
         data_dir = self._settings.data_dir
         with translated(f"opening data directory {data_dir}", data_dir):  # before locking, which writes
+            await asyncio.to_thread(check_not_growing, self._fs, data_dir)
             await asyncio.to_thread(check_mode, self._fs, data_dir, standalone=self._cluster is None)
         self.cluster_id, self._logs = await asyncio.to_thread(
             lock_with_room, self._fs, self._clock, self._settings, self._room

@@ -109,8 +109,10 @@ MAX_COMMAND_BYTES = MIB
 """One metadata command; well below a Raft batch."""
 MAX_PARTITIONS_PER_CLUSTER = 100_000
 """Every broker holds the whole image in memory, about 0.5 KiB a partition, and snapshots it in one piece."""
-MAX_BROKERS = 5
-"""The broker count is fixed at cluster init: 1, 3 or 5."""
+MAX_VOTERS = 5
+"""Brokers that vote in Raft; a cluster has 1, 3 or 5."""
+MAX_BROKERS = 32
+"""Voters and observers. The controller sends every metadata change to each of them."""
 MAX_CONFIG_VALUE = 1_000
 """Characters of one configuration value inside a command."""
 

@@ -88,6 +88,7 @@ ALTER_ACLS = _register(45, "alter_acls", s.AlterAclsRequest, s.AlterAclsResponse
 CHECK_ACCESS = _register(46, "check_access", s.CheckAccessRequest, s.CheckAccessResponse)
 DESCRIBE_QUOTAS = _register(47, "describe_quotas", s.DescribeQuotasRequest, s.DescribeQuotasResponse)
 ALTER_QUOTA = _register(48, "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResponse)
+ALTER_BROKER = _register(55, "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse)
 
 NEEDED = 30
 """APIs below this number every broker speaks; a client meets brokers that are older than later ones."""

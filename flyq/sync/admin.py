@@ -14,6 +14,7 @@ class Admin:
         self._run = background.run
         self._inner = inner
 
+    add_broker = blocking(AsyncAdmin.add_broker)
     alter_acls = blocking(AsyncAdmin.alter_acls)
     alter_cluster_configs = blocking(AsyncAdmin.alter_cluster_configs)
     alter_configs = blocking(AsyncAdmin.alter_configs)
@@ -49,6 +50,7 @@ class Admin:
     describe_tokens = blocking(AsyncAdmin.describe_tokens)
     describe_topics = blocking(AsyncAdmin.describe_topics)
     describe_users = blocking(AsyncAdmin.describe_users)
+    drain_broker = blocking(AsyncAdmin.drain_broker)
     elect_leaders = blocking(AsyncAdmin.elect_leaders)
     enforce_acls = blocking(AsyncAdmin.enforce_acls)
     export_group_offsets = blocking(AsyncAdmin.export_group_offsets)
@@ -60,6 +62,7 @@ class Admin:
     list_topics = blocking(AsyncAdmin.list_topics)
     rebuild_indexes = blocking(AsyncAdmin.rebuild_indexes)
     recover_partition = blocking(AsyncAdmin.recover_partition)
+    remove_broker = blocking(AsyncAdmin.remove_broker)
     remove_group_members = blocking(AsyncAdmin.remove_group_members)
     reset_group_offsets = blocking(AsyncAdmin.reset_group_offsets)
     run_compaction = blocking(AsyncAdmin.run_compaction)

@@ -82,7 +82,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
     ),
     "Cluster (from this broker's metadata)": (
         Metric("flyq_cluster_brokers", GAUGE, "Live brokers", (), "fewer than `flyq_cluster_brokers_configured`"),
-        Metric("flyq_cluster_brokers_configured", GAUGE, "Brokers listed in `cluster.brokers`"),
+        Metric("flyq_cluster_brokers_configured", GAUGE, "Voters and registered observers"),
         Metric("flyq_cluster_topics", GAUGE, "Topics"),
         Metric("flyq_cluster_partitions", GAUGE, "Partitions"),
         Metric("flyq_partitions_leaderless", GAUGE, "Partitions that are unavailable for lack of a leader", (),

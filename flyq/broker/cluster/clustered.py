@@ -16,8 +16,12 @@ from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import NodeRaft
 from flyq.broker.cluster.registrar import BrokerRegistrar
+from flyq.broker.cluster.voter_check import VoterCheck
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
+from flyq.metadata.controller.roster import check_not_removed
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError
+from flyq.net.peer.tls import Address
 from flyq.net.peer.transport import Refusal, Transport
 from flyq.raft.interfaces import Applied
 from flyq.raft.journal_format import RESTORE
@@ -41,7 +45,19 @@ ANSWER_SECONDS = 2.0
 _STRANGERS = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 
 
-class Network(Calls, FrameSender, Protocol):
+class PeerTable(Protocol):
+    """The brokers that a port accepts and connects to."""
+
+    def set_peer(self, peer: int, address: Address | None, /) -> None: ...
+
+    def remove_peer(self, peer: int, /) -> None: ...
+
+
+class RaftTransport(Transport, PeerTable, Protocol):
+    """The Raft port."""
+
+
+class Network(Calls, FrameSender, PeerTable, Protocol):
     """Frames and calls between brokers; `flyq.replica.peers.network.PeerNetwork` is the real one."""
 
     async def start(self, receiver: PeerDispatcher) -> None: ...
@@ -55,29 +71,31 @@ class Network(Calls, FrameSender, Protocol):
 
 
 class ClusterParts(NamedTuple):
-    """What joins a broker to the others: who they are, and the ways to them. `endpoint` is where the peers reach it."""
+    """The voters, the transports, and the `peer` and `raft` endpoints at which other brokers reach this one."""
 
     voters: tuple[int, ...]
-    raft: Transport
+    raft: RaftTransport
     network: Network
-    endpoint: BrokerEndpoint
+    endpoints: Mapping[str, BrokerEndpoint]
 
 
 class ClusterControlPlane(ControlPlane):
-    """The control plane of a broker that is listed in `cluster.brokers`."""
+    """The control plane of a voter or an observer."""
 
     def __init__(self, context: ControlPlaneContext, parts: ClusterParts) -> None:
         super().__init__(context)
         self._parts = parts
         self._me = context.broker_id
         self._others = [voter for voter in parts.voters if voter != self._me]
+        self._observer = self._me not in parts.voters
+        self._voter_check = VoterCheck(context.fs, context.data_dir, context.cluster_id, self._me, parts.voters)
         self._node = ClusterNode(
             context.fs,
             self._raft_dir,
             self.machine,
             parts.raft,
             cluster_id=context.cluster_id,
-            config=RaftConfig(node_id=context.broker_id, voters=parts.voters),
+            config=RaftConfig(node_id=context.broker_id, voters=parts.voters, observer=self._observer),
             on_failure=context.on_failure,
             incarnation=context.logs.life.incarnation,
             clock=context.clock,
@@ -110,8 +128,13 @@ class ClusterControlPlane(ControlPlane):
         context, journal = self._context, f"{self._raft_dir}/journal"
         if not self._others and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
+        await asyncio.to_thread(self._voter_check.check_directory)
         await super().start()
         self._started = True
+        self.tell(self._metadata_changed)
+        self._update_peers(self.machine.image)
+        if self._voter_check.confirmed:
+            await asyncio.to_thread(self._voter_check.store)
         await self._parts.network.start(self._dispatcher)
         self._membership.start()
 
@@ -132,9 +155,10 @@ class ClusterControlPlane(ControlPlane):
             on_raised=self._live,
         )
         self._live(context.logs.life)
-        await registrar.join({**endpoints, "peer": self._parts.endpoint}, rack, report)
+        await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
         self._watch.registered(context.logs.life)
+        await asyncio.to_thread(self._voter_check.store)
         await self._membership.answered(ANSWER_SECONDS)  # or its first requests would find no lease
         return self._lease
 
@@ -155,6 +179,25 @@ class ClusterControlPlane(ControlPlane):
 
     # -- while running --------------------------------------------------------------------------------------
 
+    def _metadata_changed(self, before: MetadataImage, after: MetadataImage, _: object) -> None:
+        if before.roster is not after.roster or before.brokers != after.brokers:
+            try:
+                self._update_peers(after)
+            except FlyqError as error:
+                self._context.on_failure(error)
+
+    def _update_peers(self, image: MetadataImage) -> None:
+        """Give both ports the members and their registered addresses. Raises `FlyqError` if this broker must stop."""
+        check_not_removed(image, self._me)
+        self._voter_check.check_image(image)
+        members = {*self._others, *image.roster.added} - {self._me}
+        for name, port in (("peer", self._parts.network), ("raft", self._parts.raft)):
+            for peer in self._others if name == "raft" and self._observer else members:
+                at = image.brokers[peer].endpoints.get(name) if peer in image.brokers else None
+                port.set_peer(peer, Address(at.host, at.port) if at else None)
+            for peer in image.roster.removed:
+                port.remove_peer(peer)
+
     async def _propose(self, command: bytes, seconds: float) -> Applied:
         return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)
 
@@ -164,12 +207,17 @@ class ClusterControlPlane(ControlPlane):
     def not_ready(self) -> Sequence[str]:
         reasons = []
         away = [peer for peer in self._others if not self._parts.network.connected(peer)]
-        if not self._in_majority():
+        if self._observer and not self._in_majority():
+            reasons.append(
+                f"no quorum: this observer is not connected to voters {', '.join(map(str, away))}; they are "
+                "unreachable, or this broker was decommissioned or never added"
+            )
+        elif not self._in_majority():
             reasons.append(
                 f"no quorum: this broker is connected to {len(self._others) - len(away)} of {len(self._others)} other "
                 f"brokers (unreachable: {', '.join(map(str, away))})"
             )
-        if self._started and not self._node.status().full:
+        if self._started and not self._observer and not self._node.status().full:
             reasons.append(
                 "local metadata is missing or outdated; waiting for all other brokers to restore it. For a new "
                 "cluster, use the data directory made by `flyq admin cluster init`; if a broker is permanently lost, "
@@ -187,12 +235,13 @@ class ClusterControlPlane(ControlPlane):
 
     def links(self) -> Links:
         network = self._parts.network
-        connected = sum(network.connected(peer) for peer in self._others)
-        return Links(len(self._parts.voters), connected, sum(network.refused[reason] for reason in _STRANGERS))
+        brokers = {*self._parts.voters, *self.machine.image.brokers}
+        connected = sum(map(network.connected, brokers))
+        return Links(len(brokers), connected, sum(network.refused[reason] for reason in _STRANGERS))
 
     def _in_majority(self) -> bool:
         connected = sum(self._parts.network.connected(peer) for peer in self._others)
-        return 2 * (connected + 1) > len(self._parts.voters)
+        return 2 * (connected + (not self._observer)) > len(self._parts.voters)
 
     # -- the end --------------------------------------------------------------------------------------------
 

@@ -30,6 +30,10 @@ class RaftView(Protocol):
         """As it is now. Raises `NotReady` while the node starts."""
         ...
 
+    def voters(self) -> tuple[int, ...]:
+        """The ids of the voters."""
+        ...
+
     def counts(self) -> RaftCounts:
         """For metrics. Raises `NotReady` while the node starts."""
         ...
@@ -65,6 +69,9 @@ class SingleRaft:
             voters=[VoterInfo(node, applied)],
         )
 
+    def voters(self) -> tuple[int, ...]:
+        return (self._consensus.node_id,)
+
     def counts(self) -> RaftCounts:
         applied = self._consensus.applied_index()
         return RaftCounts(applied, 0, applied)
@@ -95,23 +102,27 @@ class NodeRaft:
         status = self._node.status()
         machine = self._machine()
         matched = {machine.id: status.last_index, **status.matched} if status.role is Role.LEADER else {}
-        voters = sorted((machine.id, *machine.others))
+        voters, observer = self.voters(), machine.config.observer
         return DescribeRaftResponse(
             node_id=status.node_id,
-            role=status.role.value,
+            role="observer" if observer else status.role.value,
             term=status.term,
             leader=status.leader,
             commit=status.commit,
             applied=self._node.applied_index(),
             has_lease=status.has_lease,
-            full=status.full,
+            full=status.full and not observer,
             base=status.base_index,
             durable=status.durable,
             last=status.last_index,
             pending_proposals=status.pending_proposals,
             writer_stalled=status.writer_stalled,
             voters=[VoterInfo(voter, matched.get(voter, -1)) for voter in voters],
+            observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
         )
+
+    def voters(self) -> tuple[int, ...]:
+        return tuple(sorted(self._machine().config.voters))
 
     def counts(self) -> RaftCounts:
         driver = self._node.driver
@@ -119,8 +130,8 @@ class NodeRaft:
 
     def heir(self, target: int | None) -> int:
         machine = self._machine()
-        if target is not None and target != machine.id and target not in machine.others:
-            voters = ", ".join(map(str, sorted((machine.id, *machine.others))))
+        if target is not None and target not in self.voters():
+            voters = ", ".join(map(str, self.voters()))
             raise UnknownBroker(f"broker {target} is not a Raft voter; the voters are {voters}")
         if machine.role is not Role.LEADER:
             leader = machine.leader

@@ -118,7 +118,8 @@ class BrokerCollector:
         yield one("flyq_raft_leader_changes_total", counts.leader_changes)
         yield one("flyq_raft_proposals_total", counts.proposals)
         yield one("flyq_raft_proposals_pending", state.pending_proposals)
-        others = [voter for voter in state.voters if voter.node_id != state.node_id and voter.matched >= 0]
+        nodes = (*state.voters, *state.observers)
+        others = [node for node in nodes if node.node_id != state.node_id and node.matched >= 0]
         lags = [((str(voter.node_id),), max(0, state.last - voter.matched)) for voter in others]
         yield reading("flyq_raft_follower_lag_entries", lags)
 

@@ -115,7 +115,7 @@ def told(before: MetadataImage, after: MetadataImage, delta: Delta) -> Iterator[
 
 def _of_broker(before: BrokerState | None, after: BrokerState | None) -> str:
     if after is None:
-        return ""
+        return "was decommissioned"
     if before is None:
         return "joined the cluster"
     if after.incarnation != before.incarnation:

@@ -40,6 +40,7 @@ TOKENS = AuditPolicy(
 )
 ACLS = AuditPolicy(lambda message, image: _rules(message))
 QUOTA = AuditPolicy(lambda message, image: [message.subject, *_settings(message.set_limits, message.remove_limits)])
+BROKER = AuditPolicy(lambda message, image: [f"{message.action} broker {message.broker_id}"])
 RECOVERY = AuditPolicy(
     lambda message, image: [
         f"{_partition(message, image)} from broker {message.broker_id}: {message.reason or 'no reason given'}"

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from flyq.broker.services import audit, groups, quotas
 from flyq.broker.services.admin import cluster, compaction, indexes, logs, partitions, topics
 from flyq.broker.services.admin import groups as group_admin
+from flyq.broker.services.admin.brokers import AlterBrokerHandler
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
@@ -196,6 +197,11 @@ _DECLARED = (
         "describe_raft", c.DescribeRaftRequest, c.DescribeRaftResponse,
         lambda d: cluster.DescribeRaftHandler(d.cluster),
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    ServiceOperation(
+        "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse,
+        lambda d: AlterBrokerHandler(d.cluster),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.BROKER,
     ),
     ServiceOperation(
         "transfer_raft", c.TransferRaftRequest, c.TransferRaftResponse,

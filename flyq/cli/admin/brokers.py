@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import datetime
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import format_option, parse_numbers, target_options
-from flyq.cli.common.output import JSON, Column, emit, emit_json
+from flyq.cli.common.options import dry_run_option, format_option, parse_numbers, target_options
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UnknownBroker
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def brokers() -> None:
-    """List and describe brokers."""
+    """List, add, replace and remove brokers."""
 
 
 @brokers.command("list", epilog=EXIT_CODES)
@@ -43,6 +45,8 @@ def list_brokers(target: Target, form: str) -> None:
         Column("LEADS", "leads", number=True),
         Column("REPLICAS", "replicas", number=True),
         Column("IN SYNC", "in_sync", number=True),
+        Column("VOTER", "voter", lambda on: "yes" if on else "no"),
+        Column("DRAINING", "draining", lambda on: "yes" if on else ""),
     )
     emit(form, {"brokers": rows}, rows, columns)
 
@@ -58,6 +62,8 @@ def broker_row(broker: BrokerDescription, controller: int | None) -> dict[str, A
         "leads": broker.leads,
         "replicas": broker.replicas,
         "in_sync": broker.in_sync,
+        "voter": broker.voter,
+        "draining": broker.draining,
     }
 
 
@@ -110,3 +116,71 @@ def _shown(value: Any) -> Any:
     if isinstance(value, list):
         return "; ".join(value) or "-"
     return value if value != "" else "-"
+
+
+def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    options = (
+        click.argument("address", metavar="ID@HOST[:CLIENT:PEER:RAFT]"),
+        click.option("--dir", "directory", required=True, metavar="DIR", help="Directory with the CA; gets DIR/ID."),
+        click.option(
+            "--like", default="", metavar="FILE", help="Broker configuration to copy.  [default: the first in DIR]"
+        ),
+        click.option("--rack", default="", help="Rack of the broker."),
+        click.option("--name", "names", multiple=True, metavar="HOST", help="Additional host name that clients use."),
+        dry_run_option,
+        format_option,
+        target_options,
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@brokers.command("add", epilog=EXIT_CODES)
+@_new_broker_options
+def add_broker(**options: Any) -> None:
+    """Add a broker to a running cluster.
+
+    Admits the ID and writes DIR/ID with a configuration and certificate. Copy it to its machine and run flyq serve -c
+    DIR/ID/flyq.toml. The broker hosts and leads partitions, but does not vote. Use flyq admin cluster rebalance to
+    move existing partitions to it.
+    """
+    run_async(_write_directory(replace=False, **options))
+
+
+@brokers.command("replace", epilog=EXIT_CODES)
+@_new_broker_options
+def replace_broker(**options: Any) -> None:
+    """Replace a lost broker under its ID.
+
+    Writes DIR/ID for the same or a new address. The replacement fetches the metadata and all replicated records, and
+    needs all other voters to be running. Never start the old broker again.
+    """
+    run_async(_write_directory(replace=True, **options))
+
+
+async def _write_directory(
+    target: Target, address: str, directory: str, form: str, *, dry_run: bool, replace: bool, **options: Any
+) -> None:
+    from flyq.app.new_broker import plan_join, write_broker
+    from flyq.app.new_cluster import parse_broker
+    from flyq.host.clock import SystemClock
+    from flyq.host.os_filesystem import OsFileSystem
+
+    fs, broker = OsFileSystem(), parse_broker(address)
+    broker_id = broker.member.broker_id
+    now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
+    async with target.connect() as client:
+        if not replace:
+            await client.admin.add_broker(broker_id, validate_only=True)
+        cluster = await client.admin.describe_cluster()
+        files = plan_join(fs, directory, cluster, broker, now, replace=replace, **options)
+        if not replace and not dry_run:
+            await client.admin.add_broker(broker_id)
+    if not dry_run:
+        write_broker(fs, files)
+    row = {"broker": broker_id, "client": broker.client, "config": files.file.path, "dry_run": dry_run}
+    columns = (Column("BROKER", "broker", number=True), Column("CLIENT", "client"), Column("CONFIG", "config"))
+    emit(form, row, [row], columns)
+    if form != JSON:
+        note("nothing was changed" if dry_run else f"start the broker with flyq serve -c {files.file.path}")

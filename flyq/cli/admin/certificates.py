@@ -79,8 +79,8 @@ def issue_broker(config_file: str, directory: str, out: str, names: tuple[str, .
         raise UsageError(f"{config_file} does not set broker.cluster_id; pass a broker's flyq.toml")
     hosts = ["localhost", "127.0.0.1", "::1", *config.listen.names, *host_names(list(names))]
     hosts += [host for host in (config.listen.host, config.peer.host) if host not in ("", "0.0.0.0", "::")]
-    if member := config.cluster.members().get(config.broker.id):
-        hosts.append(member.host)
+    if config.cluster.brokers:
+        hosts.append(config.cluster.entry(config.broker.id).host)
     if config.listen.advertise and (advertised := split_host(config.listen.advertise)):
         hosts.append(advertised[0])
     if FS.exists(current := config.peer.certificate or config.listen.certificate):

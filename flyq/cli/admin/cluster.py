@@ -12,7 +12,7 @@ import click
 
 from flyq.cli.admin.raft import node_rows
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
-from flyq.cli.common.options import dry_run_option, format_option, target_options
+from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
 from flyq.cli.common.output import TABLE, Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model import reasons as codes
@@ -140,7 +140,7 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     "--brokers",
     required=True,
     metavar="ID@HOST[:CLIENT:PEER:RAFT],...",
-    help="All brokers: 1, 3 or 5.  [default ports: 7171, 7172, 7173]",
+    help="The voters: 1, 3 or 5.  [default ports: 7171, 7172, 7173]",
 )
 @click.option(
     "--dir", "folder", required=True, metavar="DIR", help="Output directory; gets one subdirectory per broker."
@@ -228,3 +228,52 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
     if form == TABLE:
         made = f"created cluster {plan.cluster_id}; clients use --config {path}/client.toml"
         note("nothing was created" if dry_run else made)
+
+
+@cluster.command("grow", epilog=EXIT_CODES)
+@click.argument("paths", nargs=-1, metavar="[CONFIG]...")
+@click.option(
+    "--brokers",
+    required=True,
+    metavar="ID@HOST[:CLIENT:PEER:RAFT],...",
+    help="The two new voters, and a standalone broker itself.",
+)
+@click.option("--dir", "directory", default="", metavar="DIR", help="Directory with the CA; gets the new brokers.")
+@click.option("--name", "names", multiple=True, metavar="HOST", help="Additional host name of the new brokers.")
+@dry_run_option
+@yes_option
+@format_option
+def grow(
+    paths: tuple[str, ...], brokers: str, directory: str, names: tuple[str, ...], dry_run: bool, yes: bool, form: str
+) -> None:
+    """Grow from 1 to 3 or from 3 to 5 voters.
+
+    Converts stopped brokers in place and writes DIR/ID for each new voter. CONFIG is the flyq.toml of each broker on
+    this machine (default: DIR/ID/flyq.toml), or the data directory of a standalone broker that has none. Repeat the
+    command without --dir on the machine of every other broker.
+
+    This cannot be undone. If the command is interrupted, run it again.
+    """
+    from flyq.app.grow import Growth
+    from flyq.app.new_cluster import parse_broker
+    from flyq.host.clock import SystemClock
+    from flyq.host.os_filesystem import OsFileSystem
+
+    new = [parse_broker(part.strip()) for part in brokers.split(",") if part.strip()]
+    now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
+    arguments = OsFileSystem(), new, directory and os.path.abspath(directory), now, names
+    results = Growth(*arguments).run(paths, dry_run=True)
+    if not dry_run:
+        voters = ", ".join(str(result.broker_id) for result in results if result.voter)
+        confirm(f"Change the voters to {voters}? This cannot be undone.", yes=yes)
+        results = Growth(*arguments).run(paths)
+    rows = [{"broker": r.broker_id, "voter": r.voter, "action": r.action, "config": r.config} for r in results]
+    columns = (
+        Column("BROKER", "broker", number=True),
+        Column("VOTER", "voter", lambda on: "yes" if on else "no"),
+        Column("ACTION", "action"),
+        Column("CONFIG", "config"),
+    )
+    emit(form, {"dry_run": dry_run, "brokers": rows}, rows, columns)
+    if form == TABLE:
+        note("nothing was changed" if dry_run else "start all brokers once every existing one is converted")

@@ -13,7 +13,7 @@ NOUNS = {
     "segments": ("flyq.cli.admin.segments:segments", "Inspect log segments."),
     "compaction": ("flyq.cli.admin.compaction:compaction", "Inspect and run log compaction."),
     "indexes": ("flyq.cli.admin.indexes:indexes", "Inspect, verify and rebuild indexes."),
-    "brokers": ("flyq.cli.admin.brokers:brokers", "List and describe brokers."),
+    "brokers": ("flyq.cli.admin.brokers:brokers", "List, add, replace and remove brokers."),
     "groups": ("flyq.cli.admin.groups.command:groups", "Manage consumer groups and their offsets."),
     "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),

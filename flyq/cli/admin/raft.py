@@ -58,7 +58,7 @@ def node_rows(found: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[s
     answers = {node: answer for node, answer in found.items() if not isinstance(answer, FlyqError)}
     leading = [answer for answer in answers.values() if answer.role == "leader"]
     leader = max(leading, key=lambda answer: answer.term, default=None)
-    matched = {voter.node_id: voter.matched for voter in leader.voters} if leader is not None else {}
+    matched = {each.node_id: each.matched for each in (*leader.voters, *leader.observers)} if leader else {}
     voters = {voter.node_id for answer in answers.values() for voter in answer.voters}
     rows = []
     for node in sorted(voters | set(found)):

@@ -34,7 +34,7 @@ def raft(facts: Facts) -> Iterator[Finding]:
     leaders = sorted(node for node, told in facts.raft.items() if told.role == "leader" and told.has_lease)
     if facts.cluster.controller is None or not leaders:
         seen = "no controller is elected: metadata changes and leader elections are unavailable"
-        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", seen, "start a majority of the brokers")
+        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", seen, "start a majority of the voters")
     silent = [voter for voter in voters if voter not in facts.raft]
     if silent:
         left = len(voters) - len(silent)
@@ -53,7 +53,7 @@ def raft(facts: Facts) -> Iterator[Finding]:
             advice = "wait if the broker has just started; otherwise check its disk and CPU"
             yield Finding(WARNING, codes.RAFT_BEHIND, f"broker {node}", seen, advice)
         if told.writer_stalled:
-            seen = "the broker cannot write the metadata journal, so it cannot vote"
+            seen = "the broker cannot write the metadata journal, so it cannot vote or follow changes"
             yield Finding(ERROR, codes.WRITER_STALLED, f"broker {node}", seen, "check the broker's disk")
     if leaders and not silent:
         seen = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters respond"

@@ -533,6 +533,63 @@ class Admin:
         found = await self._executor.write(apis.ALTER_CONFIGS, request, c.AlterConfigsResponse, timeout_ms)
         return found.configs
 
+    async def add_broker(self, broker_id: int, *, timeout_ms: int = 30_000, validate_only: bool = False) -> bool:
+        """Allow a new observer to join. `flyq admin brokers add` also writes its files.
+
+        Args:
+            broker_id: An ID that the cluster has never used.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            False if the ID was already added.
+
+        Raises:
+            InvalidRequest: The ID is taken, the cluster is full or has one voter, or a broker needs an upgrade.
+        """
+        return await self._cluster.alter_broker(c.AlterBrokerRequest(broker_id, "add", timeout_ms, validate_only))
+
+    async def drain_broker(
+        self, broker_id: int, *, cancel: bool = False, timeout_ms: int = 30_000, validate_only: bool = False
+    ) -> bool:
+        """Stop placing new replicas on an observer. Its existing replicas stay until they are reassigned.
+
+        Args:
+            broker_id: The observer.
+            cancel: Allow new replicas again.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            False if nothing changed.
+
+        Raises:
+            UnknownBroker: There is no such observer.
+            InvalidRequest: The broker is a voter.
+            InvalidReplicationFactor: Too few brokers would remain for a topic.
+        """
+        return await self._cluster.alter_broker(
+            c.AlterBrokerRequest(broker_id, "resume" if cancel else "drain", timeout_ms, validate_only)
+        )
+
+    async def remove_broker(self, broker_id: int, *, timeout_ms: int = 30_000, validate_only: bool = False) -> bool:
+        """Remove a drained observer. Its process exits, and its ID cannot be used again.
+
+        Args:
+            broker_id: The observer.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            False if it was already removed.
+
+        Raises:
+            UnknownBroker: There is no such observer.
+            InvalidRequest: The broker is a voter, or is not draining.
+            MetadataConflict: It still has replicas.
+        """
+        return await self._cluster.alter_broker(c.AlterBrokerRequest(broker_id, "remove", timeout_ms, validate_only))
+
     async def describe_raft(self) -> dict[int, c.DescribeRaftResponse | FlyqError]:
         """Return each broker's view of the Raft quorum, or its error, by broker ID."""
         return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse)

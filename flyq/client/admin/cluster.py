@@ -121,6 +121,11 @@ class ClusterAdmin:
         request = c.TransferRaftRequest(target, timeout_ms, validate_only)
         return await self._executor.write(apis.TRANSFER_RAFT, request, c.TransferRaftResponse, timeout_ms)
 
+    async def alter_broker(self, request: c.AlterBrokerRequest) -> bool:
+        return (
+            await self._executor.write(apis.ALTER_BROKER, request, c.AlterBrokerResponse, request.timeout_ms)
+        ).changed
+
     async def describe_health(self, *, raise_errors: bool) -> dict[int, list[str]]:
         health: dict[int, list[str]] = {}
         for broker_id, found in (await self.health()).items():

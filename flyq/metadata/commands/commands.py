@@ -122,6 +122,25 @@ class UnfenceBroker(msgspec.Struct, frozen=True, tag="unfence-broker", forbid_un
     incarnation: Incarnation
 
 
+class AddBroker(msgspec.Struct, frozen=True, tag="add-broker", forbid_unknown_fields=True):
+    """M10: allow a broker that does not vote to join."""
+
+    broker_id: BrokerId
+
+
+class DrainBroker(msgspec.Struct, frozen=True, tag="drain-broker", forbid_unknown_fields=True):
+    """M10: stop or resume placing new replicas on an added broker."""
+
+    broker_id: BrokerId
+    draining: bool
+
+
+class RemoveBroker(msgspec.Struct, frozen=True, tag="remove-broker", forbid_unknown_fields=True):
+    """M10: remove a drained broker permanently."""
+
+    broker_id: BrokerId
+
+
 class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One partition of an `AlterIsr`. `incarnations` are those of the brokers in `isr` as the leader knows them."""
 
@@ -235,6 +254,9 @@ Command: TypeAlias = (
     | RegisterBroker
     | FenceBroker
     | UnfenceBroker
+    | AddBroker
+    | DrainBroker
+    | RemoveBroker
     | AlterIsr
     | Resign
     | DropReplica

@@ -11,10 +11,11 @@ from flyq.metadata.commands.commands import FenceBroker, RegisterBroker, SetFeat
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.coordinators import coordinators_after
 from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
+from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState
 from flyq.metadata.image.records import BrokerFencingChanged, BrokerRegistered, FeatureLevelSet, Record
 from flyq.model.errors import InvalidRequest, MetadataConflict
-from flyq.model.limits import MAX_BROKERS
+from flyq.model.limits import MAX_VOTERS
 
 
 def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -> Decision:
@@ -50,9 +51,10 @@ def _check_registration(image: MetadataImage, command: RegisterBroker, known: Br
             f"{command.incarnation} is stale",
             {"incarnation": known.incarnation},
         )
-    if known is None and len(image.brokers) >= MAX_BROKERS:
+    check_not_removed(image, command.broker_id)
+    if len({*image.brokers, command.broker_id} - image.roster.added) > MAX_VOTERS:
         raise InvalidRequest(
-            f"cannot register broker {command.broker_id}: a cluster can have at most {MAX_BROKERS} brokers"
+            f"cannot register broker {command.broker_id}: a cluster can have at most {MAX_VOTERS} voters"
         )
     if command.rack is not None and not (command.rack.isascii() and command.rack.isprintable()):
         raise InvalidRequest("a rack name must contain only printable ASCII characters")

@@ -21,6 +21,7 @@ from flyq.metadata.controller import (
     group_offsets,
     partitions,
     reassignments,
+    roster,
     security,
     topics,
 )
@@ -37,6 +38,9 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.RegisterBroker: brokers.register_broker,
         commands.FenceBroker: brokers.fence_broker,
         commands.UnfenceBroker: brokers.unfence_broker,
+        commands.AddBroker: roster.add_broker,
+        commands.DrainBroker: roster.drain_broker,
+        commands.RemoveBroker: roster.remove_broker,
         commands.SetFeatureLevel: brokers.set_feature_level,
         commands.AlterIsr: partitions.alter_isr,
         commands.Resign: partitions.resign,

@@ -41,7 +41,7 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
             f"a topic must have 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {command.partitions}"
         )
     _check_cluster_room(image, command.partitions)
-    brokers = len(image.brokers)
+    brokers = len(image.assignable)
     if not 1 <= command.replication_factor <= brokers:
         raise InvalidReplicationFactor(
             f"the replication factor must be from 1 to {brokers} (the number of brokers), not "
@@ -49,7 +49,7 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
         )
     configs = MappingProxyType(checked_configs(command.configs))
     empty = TopicState(name, index, configs, (), command.time_ms)
-    ring = list(image.brokers.values())
+    ring = image.assignable
     replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
     offsets = topic_created(image, index, topic)
@@ -87,7 +87,11 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
             f"{MAX_PARTITIONS_PER_TOPIC}, not {command.count_total}"
         )
     _check_cluster_room(image, command.count_total - count)
-    brokers = list(image.brokers.values())
+    brokers = image.assignable
+    if topic.replication_factor > len(brokers):
+        raise InvalidReplicationFactor(
+            f"topic {topic.name!r} needs {topic.replication_factor} brokers, but only {len(brokers)} are not draining"
+        )
     first = place_behind(brokers, topic.partitions[-1].replicas[0], image.partition_count)
     replicas = place(brokers, first, command.count_total - count, topic.replication_factor)
     partitions = _new_partitions(image, topic, count, replicas)

@@ -133,6 +133,14 @@ class ProducerIds(msgspec.Struct, frozen=True):
     epochs: Mapping[int, int] = MappingProxyType({})
 
 
+class Roster(msgspec.Struct, frozen=True):
+    """M10. Ids that were `added` as observers, those of them that are `draining`, and those `removed` for good."""
+
+    added: frozenset[int] = frozenset()
+    draining: frozenset[int] = frozenset()
+    removed: frozenset[int] = frozenset()
+
+
 class MetadataImage:
     """All of it, as it was after the command `index` (the last one that changed something; 0 = none)."""
 
@@ -150,6 +158,7 @@ class MetadataImage:
         feature_level: int = 1,
         groups: GroupsImage | None = None,
         security: SecurityView = NO_SECURITY,
+        roster: Roster | None = None,
     ) -> None:
         self.cluster_id = cluster_id
         self.index = index
@@ -161,6 +170,7 @@ class MetadataImage:
         """Cluster-wide values of topic configurations; a topic's own stand above them."""
         self.producers = producers or ProducerIds()
         self.feature_level = feature_level
+        self.roster = roster or Roster()
         self.groups = groups
         """Consumer groups; None before `__consumer_offsets` was created (O5)."""
         self.security = security
@@ -178,6 +188,7 @@ class MetadataImage:
             "feature_level": self.feature_level,
             "groups": self.groups,
             "security": self.security,
+            "roster": self.roster,
         }
         return MetadataImage(self.cluster_id, index=index, **(parts | changed))
 
@@ -194,6 +205,7 @@ class MetadataImage:
             and self.feature_level == other.feature_level
             and self.groups == other.groups
             and self.security == other.security
+            and self.roster == other.roster
         )
 
     __hash__ = None  # type: ignore[assignment]
@@ -223,6 +235,11 @@ class MetadataImage:
         """Brokers that may not lead."""
         return frozenset(broker.broker_id for broker in self.brokers.values() if broker.fenced)
 
+    @property
+    def assignable(self) -> list[BrokerState]:
+        """Brokers that may be given new replicas."""
+        return [broker for broker in self.brokers.values() if broker.broker_id not in self.roster.draining]
+
     def effective_configs(self, topic: TopicState) -> dict[str, str]:
         """The topic's values over the cluster's; what neither sets has its built-in default."""
         return {**self.configs, **topic.configs}
@@ -235,6 +252,11 @@ class MetadataImage:
     def with_broker(self, index: int, broker: BrokerState) -> MetadataImage:
         """This image with `broker` in place of the one of its id."""
         return self._but(index, brokers={**self.brokers, broker.broker_id: broker})
+
+    def with_roster(self, index: int, roster: Roster) -> MetadataImage:
+        """This image with another roster, and without the brokers that it removes."""
+        brokers = {key: broker for key, broker in self.brokers.items() if key not in roster.removed}
+        return self._but(index, roster=roster, brokers=brokers)
 
     def with_topic(self, index: int, topic: TopicState) -> MetadataImage:
         """This image with `topic` added, or in place of the one of its id."""

@@ -10,7 +10,7 @@ from typing import TypeAlias
 import msgspec
 
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
-from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, TopicState
+from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, Roster, TopicState
 from flyq.model.security import SecurityView
 
 
@@ -71,6 +71,12 @@ class BrokerFencingChanged(msgspec.Struct, frozen=True):
 
     broker_id: int
     fenced: bool
+
+
+class RosterChanged(msgspec.Struct, frozen=True):
+    """A broker was added or removed, or started or stopped draining (M10)."""
+
+    roster: Roster
 
 
 class TopicCreated(msgspec.Struct, frozen=True):
@@ -135,6 +141,7 @@ TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | Parti
 Record: TypeAlias = (
     BrokerRegistered
     | BrokerFencingChanged
+    | RosterChanged
     | TopicCreated
     | TopicRecord
     | ClusterConfigsChanged

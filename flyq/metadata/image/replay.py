@@ -22,6 +22,7 @@ from flyq.metadata.image.records import (
     PartitionsChanged,
     ProducerIdsChanged,
     Record,
+    RosterChanged,
     SecurityChanged,
     TopicCreated,
     TopicDeleted,
@@ -45,6 +46,8 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
     if isinstance(record, BrokerFencingChanged):
         broker = msgspec.structs.replace(image.brokers[record.broker_id], fenced=record.fenced)
         return image.with_broker(index, broker)
+    if isinstance(record, RosterChanged):
+        return image.with_roster(index, record.roster)
     if isinstance(record, ClusterConfigsChanged):
         return image.with_configs(index, record.configs)
     if isinstance(record, ProducerIdsChanged):

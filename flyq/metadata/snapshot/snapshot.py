@@ -6,6 +6,7 @@
     partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible,
                  null or [original, target, throttle, started_ms], [[removed broker, leader_epoch] ...]]
     producers = [next_id, [[producer_id, epoch] ...]]
+    roster    = [added, draining, removed]; lists of broker ids, after `security`, unless all are empty
 
 See `group_snapshot` and `security_snapshot` for the last two fields. A partition omits its last two fields if they are
 empty. Version 5 is written from feature level 5 on, and version 4 before. So that older releases can read it, an image
@@ -28,6 +29,7 @@ from flyq.metadata.image.image import (
     PartitionState,
     ProducerIds,
     Reassignment,
+    Roster,
     TopicState,
 )
 from flyq.metadata.snapshot.group_snapshot import GroupsRow, groups_fields, groups_from
@@ -86,6 +88,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     feature_level: int = 1
     groups: GroupsRow | None = None
     security: SecurityRow | None = None
+    roster: tuple[frozenset[int], frozenset[int], frozenset[int]] | None = None
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -100,7 +103,8 @@ def encode_image(image: MetadataImage) -> bytes:
     groups = None if image.groups is None else groups_fields(image.groups)
     security = security_fields(image.security) if image.security.index else None
     if image.feature_level >= REASSIGNMENT_LEVEL:
-        return cbor.encode([VERSION, *content, groups, security])
+        roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
+        return cbor.encode([VERSION, *content, groups, security, *([roster] if any(roster) else [])])
     if security is not None:
         return cbor.encode([_WITH_SECURITY, *content, groups, security])
     return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
@@ -164,6 +168,7 @@ def decode_image(data: bytes) -> MetadataImage:
         feature_level=found.feature_level,
         groups=groups_from(found.groups) if found.groups is not None else None,
         security=security_from(found.security) if found.security is not None else NO_SECURITY,
+        roster=Roster(*found.roster) if found.roster else None,
     )
 
 

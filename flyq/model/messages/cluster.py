@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, field
 
@@ -55,6 +55,8 @@ class BrokerDescription(Message):
     leads: int = 0
     replicas: int = 0
     in_sync: int = 0
+    voter: bool = True
+    draining: bool = False
 
 
 class DescribeClusterResponse(Message):
@@ -252,6 +254,7 @@ class DescribeRaftResponse(Message):
     pending_proposals: int = 0
     writer_stalled: bool = False
     voters: list[VoterInfo] = field(default_factory=list)
+    observers: list[VoterInfo] = field(default_factory=list)
 
 
 class TransferRaftRequest(Message):
@@ -267,3 +270,21 @@ class TransferRaftResponse(Message):
 
     before: int
     leader: int
+
+
+# -- alter_broker (55) ------------------------------------------------------------------------------------
+
+
+class AlterBrokerRequest(Message):
+    """Add an observer, start (`drain`) or stop (`resume`) draining it, or remove it (M10)."""
+
+    broker_id: Number
+    action: Literal["add", "drain", "resume", "remove"]
+    timeout_ms: Millis = 30_000
+    validate_only: bool = False
+
+
+class AlterBrokerResponse(Message):
+    """`changed` is false if the broker was already in that state."""
+
+    changed: bool

@@ -59,14 +59,13 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
     if fs.exists(f"{data_dir}/{STANDALONE_FILE}"):
         raise ConfigError(
             f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
-            "without cluster.brokers, and give the cluster member a data directory of its own; see "
-            "docs/internals/metadata.md#standalone-brokers"
+            "without cluster.brokers, or convert it with `flyq admin cluster grow`; see docs/operations/scaling.md"
         )
     if not member and _written_standalone(fs, folder):
         raise ConfigError(
             f"{data_dir} either belongs to a standalone broker and cannot join a cluster, or to a cluster member that "
-            f"lost {folder}/term; nothing was changed. For a standalone broker, start it without cluster.brokers; see "
-            f"docs/internals/metadata.md#standalone-brokers. For a cluster member only: {rejoin_advice(folder)}"
+            f"lost {folder}/term; nothing was changed. For a standalone broker, start it without cluster.brokers, or "
+            f"convert it with `flyq admin cluster grow`. For a cluster member only: {rejoin_advice(folder)}"
         )
 
 

@@ -98,6 +98,8 @@ class ReplicationEngine:
             self._active.update(dict.fromkeys(self.replicas, _AT_ONCE))
 
     def _update_links(self, now: Now) -> None:
+        for broker in self._links.keys() & self.shared.image.roster.removed:
+            del self._links[broker]
         for broker in self.shared.image.brokers:
             if broker != self.shared.me and broker not in self._links:
                 self._links[broker] = Link(self.shared.me, self.shared.incarnation, now.seconds)

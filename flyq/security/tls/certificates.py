@@ -142,6 +142,15 @@ def _issue(
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
+def is_trusted(authority: KeyPair, trusted: bytes) -> bool:
+    """Whether one of the PEM certificates in `trusted` has the authority's key, which a renewal keeps."""
+    try:
+        key = x509.load_pem_x509_certificate(authority.certificate).public_key()
+        return any(each.public_key() == key for each in x509.load_pem_x509_certificates(trusted))
+    except ValueError as error:
+        raise ConfigError(f"the CA certificate is not valid PEM: {error}") from error
+
+
 def check_certificate(certificate: bytes, identity: Identity, now: datetime.datetime) -> datetime.timedelta:
     """How long a broker's own certificate is still good. Raises `ConfigError` when it is another one's, or not valid at
     `now`."""

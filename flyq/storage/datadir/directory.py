@@ -24,6 +24,8 @@ DIRECTORY_META = "flyq.meta"
 SET_ASIDE = "set-aside"
 FORMAT_VERSION = 1
 """Of everything under the data folder. A newer one is refused before anything is touched."""
+GROWN_FORMAT_VERSION = 2
+"""Set by `cluster grow`, so that releases that ignore the `voters` file refuse the directory (RF21)."""
 
 _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
@@ -50,10 +52,10 @@ def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
     except OSError as error:
         raise StorageFailed(f"{path} cannot be read: {error}; check the disk") from error
     version = content.get("format_version") if isinstance(content, dict) else None
-    if isinstance(version, int) and version > FORMAT_VERSION:
+    if isinstance(version, int) and version > GROWN_FORMAT_VERSION:
         raise CorruptState(
             f"{data_dir} has data format {version}, written by a newer FlyQ; this version supports formats up to "
-            f"{FORMAT_VERSION}: run the newer version or use another directory"
+            f"{GROWN_FORMAT_VERSION}: run the newer version or use another directory"
         )
     try:
         return msgspec.convert(content, DirectoryMeta)
@@ -81,9 +83,11 @@ def check_directory_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_
     return True
 
 
-def write_directory_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
+def write_directory_meta(
+    fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int, version: int = FORMAT_VERSION
+) -> None:
     """Durably; the last step of setting up a new folder."""
-    meta = DirectoryMeta(FORMAT_VERSION, cluster_id, broker_id)
+    meta = DirectoryMeta(version, cluster_id, broker_id)
     write_checked(fs, f"{data_dir}/{DIRECTORY_META}", _KIND, msgspec.to_builtins(meta))
 
 

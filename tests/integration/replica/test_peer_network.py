@@ -227,7 +227,7 @@ async def test_both_sides_learn_that_a_host_refuses(net: Net) -> None:
     one, two = await net.pair()
     three = await net.broker(3, [1, 2])
     for broker in (one, two):
-        broker.network._tls_transport._peers[3] = net.addresses[3]  # type: ignore[union-attr]
+        broker.network.set_peer(3, net.addresses[3])
     del three
     await two.network.stop()
     assert (await one.next("refused"))[1] == 2  # the lower id, which does not dial

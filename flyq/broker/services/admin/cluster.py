@@ -10,7 +10,7 @@ from flyq.broker.cluster.raft_view import RaftView, SingleRaft
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import brokers
-from flyq.metadata.image.image import BrokerState, MetadataImage
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.messages.cluster import (
     AlterConfigsRequest,
     AlterConfigsResponse,
@@ -50,12 +50,13 @@ class DescribeClusterHandler:
         image = context.image()
         counts = self._counts(image)
         addresses = brokers(context, image, request.peer)
+        voters = raft_of(context).voters()
         return Reply(
             DescribeClusterResponse(
                 cluster_id=context.cluster_id,
                 index=image.index,
                 controller=context.consensus.leader(),
-                brokers=[_describe(at, image.brokers.get(at.broker_id), counts) for at in sorted(addresses, key=_id)],
+                brokers=[_describe(at, image, counts, voters) for at in sorted(addresses, key=_id)],
                 feature_level=image.feature_level,
                 topics=len(image.topics_by_id),
                 partitions=image.partition_count,
@@ -93,7 +94,8 @@ def _count(image: MetadataImage) -> _Counts:
     return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated)
 
 
-def _describe(at: BrokerInfo, state: BrokerState | None, counts: _Counts) -> BrokerDescription:
+def _describe(at: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...]) -> BrokerDescription:
+    state = image.brokers.get(at.broker_id)
     endpoints = state.endpoints if state is not None else {}
     return BrokerDescription(
         broker_id=at.broker_id,
@@ -107,6 +109,8 @@ def _describe(at: BrokerInfo, state: BrokerState | None, counts: _Counts) -> Bro
         leads=counts.leads[at.broker_id],
         replicas=counts.replicas[at.broker_id],
         in_sync=counts.in_sync[at.broker_id],
+        voter=at.broker_id in voters or at.broker_id not in image.roster.added,
+        draining=at.broker_id in image.roster.draining,
     )
 
 

@@ -13,7 +13,7 @@ const VOTERS = [
   { title: "Committed", num: true, low: true, of: (row) => count(row.raft.commit) },
   { title: "Applied", num: true, of: (row) => count(row.raft.applied) },
   { title: "Flushed", num: true, low: true, of: (row) => count(row.raft.durable) },
-  { title: "Voting", of: (row) => row.raft.error ? "–" : row.raft.writer_stalled ? "no: disk stalled" : row.raft.full ? "yes" : "no: catching up" },
+  { title: "Voting", of: (row) => row.raft.error ? "–" : !row.voter ? "no: observer" : row.raft.writer_stalled ? "no: disk stalled" : row.raft.full ? "yes" : "no: catching up" },
 ];
 
 class Broker {
@@ -30,12 +30,12 @@ class Broker {
   set(row, controller) {
     const about = row.about.error ? null : row.about;
     const reasons = about ? about.reasons.map((reason) => reason.text) : [row.about.error.message];
-    put(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : state("ok", "live"));
+    put(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.draining ? state("warn", "draining") : state("ok", "live"));
     put(this.why, reasons.map((text) => h("p", { class: "notice bad" }, text)));
     put(this.facts, facts([
       ["Address", `${row.host}:${row.port}`],
       row.rack && ["Rack", row.rack],
-      ["Role", row.broker_id === controller ? h("strong", {}, "controller") : "follower"],
+      ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
       ["Leaders", `${count(row.leads)} of ${many(row.replicas, "replica")}`],
       ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],
       ...(about ? [
@@ -57,7 +57,7 @@ export default async function brokers(page) {
   const panels = h("div", { class: "panels" });
   const voters = new Table({ label: "Raft", columns: VOTERS, key: (row) => row.broker_id });
   page.ends.push(() => voters.close());
-  page.node.append(panels, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of brokers."), voters.node);
+  page.node.append(panels, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of the voters."), voters.node);
   const made = new Map();
   const history = new History();
   const draw = () => { for (const broker of made.values()) broker.plot.set(history.points("received_bytes", broker.id)); };
@@ -66,6 +66,9 @@ export default async function brokers(page) {
       for (const row of answer.brokers) {
         if (!made.has(row.broker_id)) { made.set(row.broker_id, new Broker(row.broker_id)); panels.append(made.get(row.broker_id).node); }
         made.get(row.broker_id).set(row, answer.controller);
+      }
+      for (const [id, broker] of made) {
+        if (!answer.brokers.some((row) => row.broker_id === id)) { broker.node.remove(); made.delete(id); }
       }
       voters.set(answer.brokers);
       if (history.times) draw();

@@ -89,6 +89,7 @@ CASES: dict[Api, Case] = {
     apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),
     apis.DESCRIBE_RAFT: Case(c.DescribeRaftRequest(), on_cluster(OP.DESCRIBE)),
     apis.TRANSFER_RAFT: Case(c.TransferRaftRequest(), on_cluster(OP.CLUSTER_ACTION)),
+    apis.ALTER_BROKER: Case(c.AlterBrokerRequest(4, "add"), on_cluster(OP.CLUSTER_ACTION)),
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
     apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
     apis.OFFSET_COMMIT: Case(COMMIT, (READ_GROUP, READ)),

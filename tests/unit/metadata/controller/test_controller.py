@@ -35,7 +35,7 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.ids import PartitionId
-from flyq.model.limits import MAX_BROKERS, MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
+from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC, MAX_VOTERS
 
 
 class Cluster:
@@ -280,8 +280,8 @@ def test_a_broker_registers_its_lives_in_order() -> None:
 
 
 def test_brokers_are_bounded() -> None:
-    cluster = Cluster(MAX_BROKERS)
-    cluster.refused(register(MAX_BROKERS), InvalidRequest, str(MAX_BROKERS))
+    cluster = Cluster(MAX_VOTERS)
+    cluster.refused(register(MAX_VOTERS), InvalidRequest, str(MAX_VOTERS))
     cluster.do(register(0, 2))
 
 

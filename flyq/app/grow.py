@@ -1,0 +1,306 @@
+"""Convert stopped brokers from one voter to three, or from three to five (RF21).
+
+Everything is checked before the first change. A directory is then marked as growing, which keeps it from starting,
+and the mark is removed last. Every step in between can be repeated.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import os
+from collections.abc import Sequence
+from functools import cached_property, partial
+from typing import NamedTuple
+
+from flyq.app.config_cluster import SIZES, Member
+from flyq.app.config_values import is_loopback
+from flyq.app.new_broker import (
+    BrokerFiles,
+    ConfigFile,
+    check_free,
+    claim_ports,
+    derive_config,
+    find_configs,
+    read_authority,
+    with_certificates,
+    write_broker,
+    write_files,
+)
+from flyq.app.new_cluster import NewBroker
+from flyq.broker.cluster.voter_check import VoterCheck, stored_image
+from flyq.host.filesystem import FileSystem
+from flyq.host.os_filesystem import replace_as_owner
+from flyq.metadata.controller.roster import check_not_removed
+from flyq.model.errors import UsageError
+from flyq.raft.store import offline
+from flyq.raft.store.marker import Marker
+from flyq.raft.store.store import check_mode
+from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
+from flyq.security.tls.identity import Identity
+from flyq.storage.datadir.directory import (
+    GROWN_FORMAT_VERSION,
+    check_directory_meta,
+    read_directory_meta,
+    translated,
+    write_directory_meta,
+)
+from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
+
+_PEER_FILES = {"peer.authority": "peer-authority.pem", "peer.certificate": "peer.pem", "peer.key": "peer.key"}
+
+
+class GrowthResult(NamedTuple):
+    """`action` is `converted`, `created`, `unchanged`, or `elsewhere` for a broker whose files were not given."""
+
+    broker_id: int
+    voter: bool
+    action: str
+    config: str
+
+
+class _Broker(NamedTuple):
+    """An existing broker. `previous` is the voter set that it grows from, or empty if it is already converted."""
+
+    broker_id: int
+    cluster_id: str
+    data_dir: str
+    before: ConfigFile
+    after: ConfigFile
+    previous: tuple[int, ...]
+    resumed: bool
+
+    @property
+    def raft_dir(self) -> str:
+        return f"{self.data_dir}/raft"
+
+
+class Growth:
+    """One run of `flyq admin cluster grow`. Without `directory`, no new broker is written."""
+
+    def __init__(
+        self,
+        fs: FileSystem,
+        brokers: Sequence[NewBroker],
+        directory: str,
+        now: datetime.datetime,
+        names: Sequence[str] = (),
+    ) -> None:
+        self._fs, self._directory, self._now, self._names = fs, directory, now, names
+        self._given = {broker.member.broker_id: broker for broker in brokers}
+        if len(self._given) != len(brokers):
+            raise UsageError("a broker ID is given twice")
+        self._brokers: list[_Broker] = []
+        self._voters: dict[int, Member] = {}
+
+    def run(self, paths: Sequence[str] = (), *, dry_run: bool = False) -> list[GrowthResult]:
+        """Convert the brokers with these configuration files, by default DIR/ID/flyq.toml. Raises `FlyqError`."""
+        paths = paths or (find_configs(self._fs, self._directory) if self._directory else ())
+        if not paths:
+            raise UsageError("no broker was found; pass the flyq.toml of each broker on this machine")
+        with contextlib.ExitStack() as locks, translated("growing the cluster", "a broker's directory"):
+            self._brokers = [self._open(path, locks) for path in dict.fromkeys(map(os.path.abspath, paths))]
+            if len({each.cluster_id for each in self._brokers}) > 1:
+                raise UsageError("the brokers belong to different clusters")
+            registered = self._registered()
+            new = self._plan_new_brokers(registered)
+            peer_files = self._plan_peer_files()
+            if not dry_run:
+                self._convert(new, peer_files)
+        found = dict.fromkeys({*self._voters, *registered}, ("elsewhere", ""))
+        found |= {b.broker_id: ("converted" if b.previous else "unchanged", b.after.path) for b in self._brokers}
+        found |= {broker_id: ("created", files.file.path) for broker_id, files in new.items()}
+        return [GrowthResult(key, key in self._voters, *value) for key, value in sorted(found.items())]
+
+    # -- checks -----------------------------------------------------------------------------------------------
+
+    def _open(self, path: str, locks: contextlib.ExitStack) -> _Broker:
+        fs = self._fs
+        before = self._default_config(path) if fs.is_dir(path) else ConfigFile.read(path)
+        config = before.config()
+        broker_id, data_dir = config.broker.id, before.resolve(config.broker.data_dir)
+        if not fs.is_dir(data_dir):
+            raise UsageError(f"{data_dir}, the data directory of {path}, does not exist")
+        locks.callback(fs.lock_directory(data_dir).release)
+        meta, stored = read_directory_meta(fs, data_dir), read_voters(fs, data_dir)
+        cluster_id = config.broker.cluster_id or (meta.cluster_id if meta else "")
+        check_directory_meta(fs, data_dir, cluster_id, broker_id)
+        configured = tuple(sorted(config.cluster.members())) or (broker_id,)
+        target = self._merge_voters(before)
+        resumed = stored is not None and stored.voters == target
+        if stored is not None and resumed:
+            previous = stored.growing_from
+            if not previous and configured == target and not config.cluster.grown:
+                raise UsageError(f"the voters are already {list(target)}; --brokers must name two new ones")
+        elif stored is not None and stored.growing_from:
+            raise UsageError(f"{data_dir} is partly converted to the voters {list(stored.voters)}; finish that first")
+        else:
+            previous = configured
+            if len(target) != len(previous) + 2 or len(target) not in SIZES:
+                raise UsageError(
+                    f"the voters can grow from 1 to 3 or from 3 to 5, not from {len(previous)} to {len(target)}; "
+                    "`flyq admin brokers add` adds brokers that do not vote"
+                )
+            check_mode(fs, data_dir, standalone=not config.cluster.brokers)
+            VoterCheck(fs, data_dir, cluster_id, broker_id, previous).check_directory()
+            if broker_id in previous and not (meta and offline.is_full_member(fs, f"{data_dir}/raft")):
+                raise UsageError(f"{data_dir} has not joined its cluster; start the broker and wait until it is ready")
+        return _Broker(
+            broker_id, cluster_id, data_dir, before, self._reconfigured(before, cluster_id), previous, resumed
+        )
+
+    def _default_config(self, data_dir: str) -> ConfigFile:
+        """For a standalone broker that has no configuration file."""
+        meta = read_directory_meta(self._fs, data_dir)
+        if meta is None:
+            raise UsageError(f"{data_dir} is neither a configuration file nor a data directory")
+        path = f"{self._directory}/{meta.broker_id}/flyq.toml"
+        if self._fs.exists(path) and read_voters(self._fs, data_dir) is not None:
+            return ConfigFile.read(path)
+        check_free(self._fs, path)
+        values: dict[str, object] = {"broker.id": meta.broker_id, "broker.data_dir": data_dir}
+        if own := self._given.get(meta.broker_id):
+            values |= {"listen.host": own.member.host, "listen.port": own.client_port}
+        return ConfigFile(path, values)
+
+    def _merge_voters(self, file: ConfigFile) -> tuple[int, ...]:
+        config = file.config()
+        voters, broker_id = config.cluster.members(), config.broker.id
+        if not voters and broker_id not in self._given:
+            raise UsageError(f"--brokers must also give the addresses of the standalone broker, {broker_id}")
+        known = voters | ({broker_id: config.cluster.entry(broker_id)} if voters else {})
+        for key, broker in self._given.items():
+            if known.get(key, broker.member) != broker.member:
+                raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {known[key]}")
+            voters[key] = broker.member
+        if self._voters and self._voters.keys() != voters.keys():
+            raise UsageError(f"{file.path} lists other voters than the other brokers do")
+        self._voters = voters
+        return tuple(sorted(voters))
+
+    def _reconfigured(self, file: ConfigFile, cluster_id: str) -> ConfigFile:
+        config = file.config()
+        voters = list(map(str, sorted(self._voters.values())))
+        values = file.values | {"broker.cluster_id": cluster_id, "cluster.brokers": voters, "cluster.grown": True}
+        if config.broker.id in self._voters:
+            values.pop("cluster.observer", None)
+        if not config.cluster.brokers:
+            own = self._given[config.broker.id]._replace(client_port=config.listen.port)
+            host = own.member.host
+            values |= {"peer.host": host, "peer.port": own.member.port, "peer.raft_port": own.member.raft_port}
+            values |= _PEER_FILES if config.peer.tls else {}
+            if not config.listen.advertise and not is_loopback(host):
+                if is_loopback(config.listen.host):
+                    raise UsageError(f"{file.path}: clients could not reach this broker at {host}; set listen.host")
+                if config.listen.host in ("0.0.0.0", "::", ""):  # other brokers now tell clients where this one is
+                    values["listen.advertise"] = own.client
+        return ConfigFile(file.path, values)
+
+    def _registered(self) -> set[int]:
+        images = [stored_image(self._fs, each.raft_dir, each.cluster_id) for each in self._brokers]
+        image = max(images, key=lambda each: each.index)
+        for broker_id in self._given:
+            check_not_removed(image, broker_id)
+            if broker_id in image.roster.draining:
+                raise UsageError(f"broker {broker_id} is being decommissioned and cannot become a voter")
+        return set(image.brokers)
+
+    @cached_property
+    def _sole_voter(self) -> _Broker | None:
+        return next((each for each in self._brokers if len(each.previous) == 1), None)
+
+    def _plan_new_brokers(self, registered: set[int]) -> dict[int, BrokerFiles]:
+        fs, sole = self._fs, self._sole_voter
+        taken: dict[tuple[str, int], int] = {}
+        for each in self._brokers:
+            if each.broker_id in registered or each.broker_id in self._voters:
+                claim_ports(taken, each.after)
+        if sole is not None and not self._directory:
+            raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
+        # Copying a converted sole voter again would create voters that have forgotten their votes.
+        if not self._directory or (sole is None and len(self._voters) == SIZES[1]):
+            return {}
+        template, new = (sole or self._brokers[0]).after, {}
+        for broker_id in sorted(self._given.keys() - registered - set((sole or self._brokers[0]).previous)):
+            path = f"{self._directory}/{broker_id}"
+            written = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(self._voters)))
+            present = written or any(each.broker_id == broker_id for each in self._brokers)
+            if present and (sole is None or sole.resumed):
+                continue
+            check_free(fs, path)
+            file = derive_config(
+                template, self._directory, self._given[broker_id], self._voters.values(), names=self._names
+            )
+            claim_ports(taken, file)
+            new[broker_id] = with_certificates(fs, file, template, lambda: self._authority, self._now)
+        return new
+
+    @cached_property
+    def _creates_authority(self) -> bool:
+        """A standalone broker has no CA. The key is written last, so a resumed run may replace a lone certificate."""
+        sole = self._sole_voter
+        if sole is None or sole.before.config().cluster.brokers or self._fs.exists(f"{self._directory}/authority.key"):
+            return False
+        if not sole.resumed:
+            check_free(self._fs, f"{self._directory}/authority.pem")
+        return True
+
+    @cached_property
+    def _authority(self) -> KeyPair:
+        if self._creates_authority:
+            return create_authority(self._brokers[0].cluster_id, self._now)
+        return read_authority(self._fs, self._directory)
+
+    def _plan_peer_files(self) -> dict[str, bytes]:
+        """The certificate that a standalone broker needs as a member."""
+        sole = self._sole_voter
+        if sole is None or sole.before.config().cluster.brokers or not sole.before.config().peer.tls:
+            return {}
+        for name in () if sole.resumed else _PEER_FILES.values():
+            check_free(self._fs, sole.before.resolve(name))
+        pair = issue_node(self._authority, Identity(sole.cluster_id, sole.broker_id), self._now)
+        return dict(zip(_PEER_FILES.values(), (self._authority.certificate, *pair), strict=True))
+
+    # -- changes ----------------------------------------------------------------------------------------------
+
+    def _convert(self, new: dict[int, BrokerFiles], peer_files: dict[str, bytes]) -> None:
+        fs, voters, sole = self._fs, tuple(sorted(self._voters)), self._sole_voter
+        pending = [each for each in self._brokers if each.previous]
+        for each in pending:
+            if each.broker_id in each.previous:
+                offline.recover(fs, each.raft_dir, each.cluster_id, each.broker_id)
+        if new:
+            fs.make_dirs(self._directory)
+        for each in pending:
+            write_voters(fs, each.data_dir, VoterSet(voters, each.previous))
+            if each.broker_id in each.previous:
+                write_directory_meta(fs, each.data_dir, each.cluster_id, each.broker_id, GROWN_FORMAT_VERSION)
+            elif each.broker_id in voters:
+                offline.require_rejoin(fs, each.raft_dir)
+        if sole is not None:
+            self._convert_sole_voter(sole, peer_files)
+        for broker_id, files in new.items():
+            copy = sole and partial(
+                offline.copy_member, fs, sole.raft_dir, Marker(sole.cluster_id, sole.broker_id), node_id=broker_id
+            )
+            write_broker(fs, files, copy)
+        for each in self._brokers:
+            self._write_config(each)
+        for each in pending:
+            write_voters(fs, each.data_dir, VoterSet(voters))
+
+    def _convert_sole_voter(self, sole: _Broker, peer_files: dict[str, bytes]) -> None:
+        offline.make_member(self._fs, sole.data_dir, sole.cluster_id, sole.broker_id)
+        if self._creates_authority:
+            certificate, key = self._authority
+            write_files(self._fs, self._directory, {"authority.pem": certificate, "authority.key": key})
+        self._fs.make_dirs(sole.after.resolve("."))
+        write_files(self._fs, sole.after.resolve("."), peer_files)
+
+    def _write_config(self, broker: _Broker) -> None:
+        path = os.path.realpath(broker.after.path)
+        if not self._fs.exists(path):
+            write_files(self._fs, os.path.dirname(path), {"flyq.toml": broker.after.encode()})
+        elif broker.after != broker.before:
+            replace_as_owner(f"{path}.before-grow", self._fs.read_bytes(path), like=path)
+            replace_as_owner(path, broker.after.encode(), like=path)

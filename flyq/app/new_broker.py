@@ -1,0 +1,239 @@
+"""Write the directory of a broker that joins an existing cluster, modelled on another broker's configuration."""
+
+from __future__ import annotations
+
+import datetime
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from flyq.app.config import BrokerConfig, load_config, read_toml
+from flyq.app.config_cluster import Member
+from flyq.app.config_values import host_names, is_loopback
+from flyq.app.new_cluster import NewBroker, encode_toml
+from flyq.app.peers import read_tls_files
+from flyq.host.filesystem import FileSystem, write_durably
+from flyq.host.os_filesystem import write_private
+from flyq.model.errors import ConfigError, UnknownBroker, UsageError
+from flyq.security.tls.certificates import KeyPair, is_trusted, issue_node
+from flyq.security.tls.identity import Identity
+from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.voters import VoterSet, write_voters
+
+if TYPE_CHECKING:
+    from flyq.model.messages.cluster import DescribeClusterResponse
+
+_NOT_INHERITED = ("broker.rack", "broker.first_user", "listen.advertise", "listen.names", "cluster.observer", "client.")
+
+
+class ConfigFile(NamedTuple):
+    """The settings of a `flyq.toml` by `section.key`, as written."""
+
+    path: str
+    values: dict[str, object]
+
+    @classmethod
+    def read(cls, path: str) -> ConfigFile:
+        """Raises `ConfigError`."""
+        return cls(os.path.abspath(path), dict(read_toml(path)))
+
+    def config(self) -> BrokerConfig:
+        """Validate the settings. Paths stay relative; see `resolve`."""
+        try:
+            return load_config(None, {}, self.values)[0]
+        except ConfigError as error:
+            reason = error.message.partition(": ")[2] if error.message.startswith("flag ") else error.message
+            raise ConfigError(f"{self.path}: {reason}") from None
+
+    def resolve(self, path: str) -> str:
+        """The absolute form of a path in this file."""
+        return os.path.abspath(os.path.join(os.path.dirname(self.path), path))
+
+    def encode(self) -> bytes:
+        sections: dict[str, dict[str, object]] = {}
+        for name, value in self.values.items():
+            section, _, key = name.partition(".")
+            sections.setdefault(section, {})[key] = value
+        return encode_toml(sections)
+
+
+class BrokerFiles(NamedTuple):
+    """A new broker's configuration, and the other files of its directory by name."""
+
+    file: ConfigFile
+    others: dict[str, bytes]
+
+
+def find_configs(fs: FileSystem, directory: str) -> list[str]:
+    """The paths of all DIR/ID/flyq.toml, by id."""
+    with translated(f"reading {directory}", directory):
+        names = sorted(filter(str.isdecimal, fs.list_dir(directory)), key=int) if fs.is_dir(directory) else []
+    return [path for name in names if fs.exists(path := f"{directory}/{name}/flyq.toml")]
+
+
+def read_authority(fs: FileSystem, directory: str) -> KeyPair:
+    """Raises `ConfigError` if a file of the CA is missing."""
+    try:
+        return KeyPair(*read_tls_files(fs, [f"{directory}/authority.pem", f"{directory}/authority.key"]))
+    except ConfigError as error:
+        raise ConfigError(f"{error.message}; --dir must contain the cluster's CA certificate and key") from None
+
+
+def plan_join(
+    fs: FileSystem,
+    directory: str,
+    cluster: DescribeClusterResponse,
+    broker: NewBroker,
+    now: datetime.datetime,
+    *,
+    like: str = "",
+    rack: str = "",
+    names: Sequence[str] = (),
+    replace: bool = False,
+) -> BrokerFiles:
+    """Plan DIR/ID for a new observer, or for a replacement of a stopped broker. Writes nothing."""
+    broker_id, directory = broker.member.broker_id, os.path.abspath(directory)
+    like = like or next(iter(find_configs(fs, directory)), "")
+    if not like:
+        raise UsageError(f"{directory} contains no ID/flyq.toml; pass an existing broker's configuration with --like")
+    template = ConfigFile.read(like)
+    voters = _current_voters(template, cluster)
+    old = next((each for each in cluster.brokers if each.broker_id == broker_id), None)
+    if replace and old is None and broker_id not in voters:
+        raise UnknownBroker(f"there is no broker {broker_id}; use `flyq admin brokers add`")
+    if replace and old is not None and not old.fenced:
+        raise UsageError(f"broker {broker_id} is running; stop it before replacing it")
+    check_free(fs, f"{directory}/{broker_id}")
+    if broker_id in voters:
+        voters[broker_id] = broker.member
+    rack = rack or (old.rack if old else "")
+    file = derive_config(template, directory, broker, voters.values(), rack=rack, names=names)
+    taken = {
+        (at.host, at.port): each.broker_id
+        for each in cluster.brokers
+        if each is not old
+        for at in each.endpoints.values()
+    }
+    claim_ports(taken, file)
+    return with_certificates(fs, file, template, lambda: read_authority(fs, directory), now)
+
+
+def _current_voters(template: ConfigFile, cluster: DescribeClusterResponse) -> dict[int, Member]:
+    """The template's voters, at their registered addresses."""
+    config = template.config()
+    voters = config.cluster.members()
+    if config.broker.cluster_id != cluster.cluster_id:
+        raise UsageError(f"{template.path} does not belong to cluster {cluster.cluster_id}")
+    for each in cluster.brokers:
+        if each.voter != (each.broker_id in voters):
+            raise UsageError(f"{template.path} has an outdated voter list; pass a current configuration with --like")
+        peer, raft = each.endpoints.get("peer"), each.endpoints.get("raft")
+        if each.voter and peer and raft:
+            voters[each.broker_id] = Member(each.broker_id, peer.host, peer.port, raft.port)
+    return voters
+
+
+def check_free(fs: FileSystem, path: str) -> None:
+    """Raise `UsageError` if the path exists."""
+    if fs.exists(path):
+        raise UsageError(f"{path} already exists and may hold records or keys; move it away first")
+
+
+def claim_ports(taken: dict[tuple[str, int], int], file: ConfigFile) -> None:
+    """Add a broker's addresses to `taken`, which maps them to broker ids. Raises `UsageError` for a duplicate."""
+    config = file.config()
+    member = config.cluster.entry(config.broker.id)
+    for port in filter(None, (config.listen.port, member.port, member.raft_port)):
+        if (member.host, port) in taken:
+            raise UsageError(
+                f"{member.host}:{port} is already used by broker {taken[member.host, port]}; brokers on the same host "
+                "need different ports"
+            )
+        taken[member.host, port] = member.broker_id
+
+
+def derive_config(
+    template: ConfigFile,
+    directory: str,
+    broker: NewBroker,
+    voters: Iterable[Member],
+    *,
+    rack: str = "",
+    names: Sequence[str] = (),
+) -> ConfigFile:
+    """The template's settings with the identity and addresses of `broker`."""
+    config, member, voters = template.config(), broker.member, sorted(voters)
+    if not is_loopback(member.host) and any(is_loopback(voter.host) for voter in voters):
+        raise UsageError(f"a broker at {member.host} could not reach the voters, which have loopback addresses")
+    if not (rack.isascii() and rack.isprintable()):
+        raise UsageError("a rack name must contain only printable ASCII characters")
+    values = {key: value for key, value in template.values.items() if not key.startswith(_NOT_INHERITED)}
+    values |= {
+        "broker.id": member.broker_id,
+        "broker.data_dir": "data",
+        "listen.host": member.host,
+        "listen.port": broker.client_port,
+        "cluster.brokers": list(map(str, voters)),
+        "peer.host": member.host,
+        "peer.port": member.port,
+        "peer.raft_port": member.raft_port,
+    }
+    optional = {
+        "broker.rack": rack,
+        "cluster.observer": member not in voters and str(member),
+        "listen.names": list(host_names(list(names))),
+        "listen.client_authority": config.listen.client_authority and "client-authority.pem",
+        "validation.folder": config.validation.folder and template.resolve(config.validation.folder),
+    }
+    values |= {key: value for key, value in optional.items() if value}
+    if config.listen.certificate:
+        values |= {"listen.certificate": "node.pem", "listen.key": "node.key"}
+    if config.peer.tls:
+        values |= {"peer.authority": "authority.pem", "peer.certificate": "node.pem", "peer.key": "node.key"}
+    return ConfigFile(f"{directory}/{member.broker_id}/flyq.toml", values)
+
+
+def with_certificates(
+    fs: FileSystem, file: ConfigFile, template: ConfigFile, authority: Callable[[], KeyPair], now: datetime.datetime
+) -> BrokerFiles:
+    """Issue the certificate that the configuration needs, if any."""
+    config, original, others = file.config(), template.config(), {}
+    if config.peer.tls or config.listen.certificate:
+        issuer = authority()
+        trusted = template.resolve(original.peer.authority)
+        if config.peer.tls and fs.exists(trusted) and not is_trusted(issuer, *read_tls_files(fs, [trusted])):
+            raise UsageError(f"the CA in --dir is not the cluster's CA, {trusted}")
+        hosts = dict.fromkeys((config.listen.host, "localhost", "127.0.0.1", "::1", *config.listen.names))
+        pair = issue_node(issuer, Identity(config.broker.cluster_id, config.broker.id), now, hosts)
+        others = {"authority.pem": issuer.certificate, "node.pem": pair.certificate, "node.key": pair.key}
+    if original.listen.client_authority:
+        (others["client-authority.pem"],) = read_tls_files(fs, [template.resolve(original.listen.client_authority)])
+    return BrokerFiles(file, others)
+
+
+def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> None:
+    """Replace each file atomically. Keys are readable by the owner only. Raises `OSError`."""
+    for name, content in files.items():
+        path = f"{directory}/{name}"
+        if name.endswith(".key"):
+            fs.unlink(f"{path}.tmp")
+            write_private(f"{path}.tmp", content)
+            fs.rename(f"{path}.tmp", path)
+            fs.sync_dir(directory)
+        else:
+            write_durably(fs, path, content)
+
+
+def write_broker(fs: FileSystem, broker: BrokerFiles, write_raft: Callable[[str], None] | None = None) -> None:
+    """Create the directory atomically. Unless `write_raft` fills `data/raft`, the broker fetches the metadata."""
+    parent, name = os.path.split(os.path.dirname(broker.file.path))
+    stage = f"{parent}/.new-broker-{name}"
+    with translated(f"writing {parent}/{name}", parent):
+        fs.remove_tree(stage)
+        fs.make_dirs(f"{stage}/data")
+        write_voters(fs, f"{stage}/data", VoterSet(tuple(sorted(broker.file.config().cluster.members()))))
+        if write_raft is not None:
+            write_raft(f"{stage}/data/raft")
+        write_files(fs, stage, {**broker.others, "flyq.toml": broker.file.encode()})
+        fs.rename(stage, f"{parent}/{name}")
+        fs.sync_dir(parent)

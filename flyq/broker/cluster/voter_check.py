@@ -1,0 +1,85 @@
+"""Refuse a voter list that was edited by hand: majorities of two different lists need not overlap (RF21)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+
+from flyq.host.filesystem import FileSystem
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import MetadataMachine
+from flyq.model.errors import ConfigError, CorruptState, StorageFull
+from flyq.raft.store.offline import is_full_member, read_log
+from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
+
+ACCEPT_VOTERS_FILE = "accept-voters"
+"""Created by an operator to confirm `cluster.brokers` for a directory that has no `voters` file."""
+
+
+class VoterCheck:
+    """Compares `voters` with the directory's `voters` file or, without one, with the registered brokers."""
+
+    def __init__(self, fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int, voters: Iterable[int]) -> None:
+        self._fs, self._data_dir, self._cluster_id, self._broker_id = fs, data_dir, cluster_id, broker_id
+        self._voters = tuple(sorted(voters))
+        self._accept_path = f"{data_dir}/{ACCEPT_VOTERS_FILE}"
+        self._stored = False
+        self.confirmed = False
+        """False if the directory has no metadata to compare with; call `check_image` as it arrives."""
+
+    def check_directory(self) -> None:
+        """Raise `ConfigError` for another voter set. Call this before Raft starts. Blocks, and writes nothing."""
+        fs, raft_dir = self._fs, f"{self._data_dir}/raft"
+        with translated("reading the voter set", self._data_dir):
+            stored = read_voters(fs, self._data_dir)
+            if stored is not None and stored.voters != self._voters:
+                raise self._error(f"{self._data_dir} belongs to the voters {list(stored.voters)}")
+            self._stored = stored is not None
+            self.confirmed = self._stored or fs.exists(self._accept_path)
+            if self.confirmed or self._broker_id not in self._voters or not is_full_member(fs, raft_dir):
+                return
+            try:
+                image = stored_image(fs, raft_dir, self._cluster_id)
+            except CorruptState:
+                return  # Raft reports it, with the remedy
+        self.check_image(image)
+        if 0 < len(image.brokers) <= len(self._voters) - 2:  # they fit a smaller cluster
+            raise self._unlike(image)
+        self.confirmed = True
+
+    def check_image(self, image: MetadataImage) -> None:
+        """Raise `ConfigError` if an unconfirmed list lacks a registered voter."""
+        if not self.confirmed and image.brokers.keys() - image.roster.added - set(self._voters):
+            raise self._unlike(image)
+
+    def store(self) -> None:
+        """Write the file if it is missing. On a full disk this is left to a later start. Blocks."""
+        with contextlib.suppress(StorageFull), translated("storing the voter set", self._data_dir):
+            if not self._stored:
+                write_voters(self._fs, self._data_dir, VoterSet(self._voters))
+                self._fs.unlink(self._accept_path)
+                self._stored = self.confirmed = True
+
+    def _unlike(self, image: MetadataImage) -> ConfigError:
+        return self._error(
+            f"the metadata has the brokers {sorted(image.brokers)}",
+            f". Only if the cluster has always run with this list, create {self._accept_path} and start again",
+        )
+
+    def _error(self, found: str, exception: str = "") -> ConfigError:
+        return ConfigError(
+            f"cluster.brokers names the voters {list(self._voters)}, but {found}. Editing the list can lose data: "
+            f"restore it, and use `flyq admin brokers add` or `flyq admin cluster grow`{exception}"
+        )
+
+
+def stored_image(fs: FileSystem, raft_dir: str, cluster_id: str) -> MetadataImage:
+    """Replay a stopped node's whole log, including uncommitted entries."""
+    snapshot, entries = read_log(fs, raft_dir)
+    machine = MetadataMachine(cluster_id)
+    if snapshot is not None:
+        machine.restore(snapshot.body, snapshot.index)
+    for entry in entries:
+        machine.apply(entry.index, entry.command)
+    return machine.image

@@ -1,0 +1,51 @@
+"""Add, drain and remove brokers that do not vote (M10)."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from flyq.broker.services.admin.cluster import raft_of
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import AddBroker, Command, DrainBroker, RemoveBroker, SetFeatureLevel
+from flyq.model.errors import InvalidRequest
+from flyq.model.feature_levels import REASSIGNMENT_LEVEL
+from flyq.model.messages.cluster import AlterBrokerRequest, AlterBrokerResponse
+from flyq.model.request import Reply, ServiceRequest
+
+
+class AlterBrokerHandler:
+    """Checks the request against the voter set, which the metadata does not contain."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._proposer = Proposer(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        message = cast(AlterBrokerRequest, request.message)
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        command = self._command(message)
+        await self._proposer.refresh(deadline)
+        level = SetFeatureLevel(max(REASSIGNMENT_LEVEL, self._context.image().feature_level))
+        result = self._proposer.try_out(command, after=level)
+        if not message.validate_only:
+            await self._proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
+            result = await self._proposer.propose(command, message.timeout_ms)
+        return Reply(AlterBrokerResponse(result["changed"]))
+
+    def _command(self, message: AlterBrokerRequest) -> Command:
+        broker_id = message.broker_id
+        voters = raft_of(self._context).voters()
+        if message.action == "resume":
+            return DrainBroker(broker_id, draining=False)
+        if broker_id in voters:
+            raise InvalidRequest(
+                f"broker {broker_id} is a voter and cannot be added or removed; to move it to another machine, use "
+                "`flyq admin brokers replace`"
+            )
+        if len(voters) == 1:
+            raise InvalidRequest("a single broker cannot have observers; use `flyq admin cluster grow` first")
+        if message.action == "add":
+            return AddBroker(broker_id)
+        return DrainBroker(broker_id, draining=True) if message.action == "drain" else RemoveBroker(broker_id)

@@ -1,0 +1,81 @@
+"""Handlers that add, drain and remove brokers (M10)."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.metadata.commands.commands import AddBroker, DrainBroker, RemoveBroker
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.coordinators import coordinators_after
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.image.image import MetadataImage, Roster
+from flyq.metadata.image.records import RosterChanged
+from flyq.model.errors import InvalidReplicationFactor, InvalidRequest, MetadataConflict, UnknownBroker
+from flyq.model.feature_levels import REASSIGNMENT_LEVEL
+from flyq.model.limits import MAX_BROKERS
+
+
+def add_broker(image: MetadataImage, index: int, command: AddBroker) -> Decision:
+    """Allow an id to connect and register. This can be repeated until the broker has registered."""
+    roster, broker_id = image.roster, command.broker_id
+    if image.feature_level < REASSIGNMENT_LEVEL:
+        raise InvalidRequest(f"adding a broker needs feature level {REASSIGNMENT_LEVEL}; upgrade all brokers first")
+    check_not_removed(image, broker_id)
+    if broker_id in image.brokers:
+        raise InvalidRequest(f"broker {broker_id} already exists; choose another id, or use `brokers replace`")
+    if len({*image.brokers, *roster.added, broker_id}) > MAX_BROKERS:
+        raise InvalidRequest(f"cannot add broker {broker_id}: a cluster can have at most {MAX_BROKERS} brokers")
+    return _changed(image, msgspec.structs.replace(roster, added=roster.added | {broker_id}))
+
+
+def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Decision:
+    """Stop or resume placing new replicas on a broker."""
+    roster, broker_id = image.roster, command.broker_id
+    if command.draining and broker_id in roster.removed:
+        return _changed(image, roster)
+    _check_added(image, broker_id)
+    if not command.draining:
+        return _changed(image, msgspec.structs.replace(roster, draining=roster.draining - {broker_id}))
+    remaining = len(image.brokers.keys() - roster.draining - {broker_id})
+    for name in image.topics:
+        needed = max(len(partition.target) for partition in image.topics_by_name[name].partitions)
+        if needed > remaining:
+            raise InvalidReplicationFactor(
+                f"topic {name!r} has replication factor {needed}, but only {remaining} brokers would remain; lower it "
+                "or add a broker first"
+            )
+    return _changed(image, msgspec.structs.replace(roster, draining=roster.draining | {broker_id}))
+
+
+def remove_broker(image: MetadataImage, index: int, command: RemoveBroker) -> Decision:
+    """Remove a drained broker permanently. Its groups get other coordinators."""
+    roster, broker_id = image.roster, command.broker_id
+    if broker_id in roster.removed:
+        return _changed(image, roster)
+    _check_added(image, broker_id)
+    if broker_id not in roster.draining:
+        raise InvalidRequest(f"broker {broker_id} is not draining, so it was not removed")
+    held = sum(broker_id in p.replicas for topic in image.topics_by_id.values() for p in topic.partitions)
+    if held:
+        raise MetadataConflict(f"broker {broker_id} still has replicas ({held}); move them first", {"replicas": held})
+    gone = {broker_id}
+    after = Roster(roster.added - gone, roster.draining - gone, roster.removed | gone)
+    coordinators = coordinators_after(image, image.brokers.keys() - gone, image.fenced | gone)
+    return (RosterChanged(after), *coordinators), Reply({"changed": True})
+
+
+def check_not_removed(image: MetadataImage, broker_id: int) -> None:
+    """Raise `InvalidRequest` for the id of a decommissioned broker."""
+    if broker_id in image.roster.removed:
+        raise InvalidRequest(f"broker {broker_id} was decommissioned, and its id cannot be used again")
+
+
+def _check_added(image: MetadataImage, broker_id: int) -> None:
+    check_not_removed(image, broker_id)
+    if broker_id not in image.roster.added:
+        raise UnknownBroker(f"there is no observer {broker_id}")
+
+
+def _changed(image: MetadataImage, roster: Roster) -> Decision:
+    changed = roster != image.roster
+    return (RosterChanged(roster),) if changed else (), Reply({"changed": changed})

@@ -1,0 +1,66 @@
+"""Read and convert the Raft files of a stopped node (RF21). Every function can be repeated after a crash."""
+
+from __future__ import annotations
+
+from flyq.host.filesystem import FileSystem, write_durably
+from flyq.model.limits import MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
+from flyq.raft.journal_format import KIND_COMMAND, Entry, scan
+from flyq.raft.store.marker import Marker, encode_marker
+from flyq.raft.store.member_store import MemberStore
+from flyq.raft.store.snapshot import Snapshot, decode_snapshot
+from flyq.raft.store.store import STANDALONE_FILE, STANDALONE_TERM, StandaloneStore
+from flyq.raft.store.term_file import TermVote, decode_term, encode_term
+
+
+def is_full_member(fs: FileSystem, directory: str) -> bool:
+    """Whether the node would start without a rejoin (RF18)."""
+    return fs.exists(f"{directory}/marker")
+
+
+def read_log(fs: FileSystem, directory: str) -> tuple[Snapshot | None, list[Entry]]:
+    """Return the snapshot and the commands after it, without writing. Raises `CorruptState` or `OSError`."""
+    snapshot, entries = None, []
+    if fs.exists(path := f"{directory}/snapshot"):
+        snapshot = decode_snapshot(fs.read_bytes(path, limit=MAX_SNAPSHOT_BYTES), path)
+    if fs.exists(path := f"{directory}/journal"):
+        entries = scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path).entries
+    covered = snapshot.index if snapshot else 0
+    return snapshot, [entry for entry in entries if entry.index > covered and entry.kind == KIND_COMMAND]
+
+
+def recover(fs: FileSystem, directory: str, cluster_id: str, node_id: int) -> None:
+    """Validate the files and make them durable, as a start does (RF3, RF3a)."""
+    if fs.exists(f"{directory}/term"):
+        member = MemberStore(fs, directory, cluster_id, node_id)
+        member.load_member()
+        member.close()
+    else:
+        standalone = StandaloneStore(fs, directory, cluster_id, node_id)
+        standalone.load(create=False)
+        standalone.close()
+
+
+def make_member(fs: FileSystem, data_dir: str, cluster_id: str, node_id: int) -> None:
+    """Turn a standalone broker's directory into a cluster member's."""
+    if not fs.exists(path := f"{data_dir}/raft/term"):
+        write_durably(fs, path, encode_term(cluster_id, node_id, TermVote(STANDALONE_TERM, node_id)))
+    fs.unlink(f"{data_dir}/{STANDALONE_FILE}")
+    fs.sync_dir(data_dir)
+
+
+def require_rejoin(fs: FileSystem, directory: str) -> None:
+    """Keep a former observer from voting until it has caught up (RF18)."""
+    if fs.exists(directory):
+        fs.unlink(f"{directory}/marker")
+        fs.sync_dir(directory)
+
+
+def copy_member(fs: FileSystem, source: str, owner: Marker, target: str, node_id: int) -> None:
+    """Give the new voter `node_id` the log, term and vote of a recovered sole voter."""
+    fs.make_dirs(target)
+    for name in ("snapshot", "journal", "hints"):
+        if fs.exists(f"{source}/{name}"):
+            write_durably(fs, f"{target}/{name}", fs.read_bytes(f"{source}/{name}"))
+    term = decode_term(fs.read_bytes(f"{source}/term"), f"{source}/term", *owner)
+    write_durably(fs, f"{target}/term", encode_term(owner.cluster_id, node_id, term))
+    write_durably(fs, f"{target}/marker", encode_marker(Marker(owner.cluster_id, node_id)))

@@ -1,0 +1,42 @@
+"""The `voters` file: the Raft voter set that a data directory belongs to (RF21)."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import ConfigError, CorruptState
+from flyq.storage.files.checked_file import read_checked, write_checked
+
+VOTERS_FILE = "voters"
+_KIND = b"FQVT"
+
+
+class VoterSet(msgspec.Struct, frozen=True):
+    """Sorted broker ids. `growing_from` is the previous set while `cluster grow` has not finished."""
+
+    voters: tuple[int, ...]
+    growing_from: tuple[int, ...] = ()
+
+
+def read_voters(fs: FileSystem, data_dir: str) -> VoterSet | None:
+    """Return None if there is no file. Raises `CorruptState` or `OSError`."""
+    path = f"{data_dir}/{VOTERS_FILE}"
+    if not fs.exists(path):
+        return None
+    try:
+        return msgspec.convert(read_checked(fs, path, _KIND), VoterSet)
+    except (CorruptState, msgspec.ValidationError):
+        raise CorruptState(f"{path} is damaged; copy it from another broker of this cluster") from None
+
+
+def write_voters(fs: FileSystem, data_dir: str, voters: VoterSet) -> None:
+    """Replace the file durably. Raises `OSError`."""
+    write_checked(fs, f"{data_dir}/{VOTERS_FILE}", _KIND, msgspec.to_builtins(voters))
+
+
+def check_not_growing(fs: FileSystem, data_dir: str) -> None:
+    """Raise `ConfigError` if the directory is partly converted."""
+    stored = read_voters(fs, data_dir)
+    if stored is not None and stored.growing_from:
+        raise ConfigError(f"`flyq admin cluster grow` has not finished converting {data_dir}; run it again")
