@@ -124,7 +124,7 @@ class Client:
         *,
         acks: Acks = "all",
         enable_idempotence: bool | None = None,
-        linger_ms: float = 0,
+        linger_ms: float | None = None,
         batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
@@ -138,7 +138,7 @@ class Client:
         Args:
             acks: Wait for no acknowledgement (`0`), the leader (`1`) or all in-sync replicas (`"all"`).
             enable_idempotence: Prevent duplicates from retries. `None` enables it if `acks="all"`.
-            linger_ms: How long a batch may wait for more records.
+            linger_ms: How long a batch may wait for more records. By default, it waits only while the producer is busy.
             batch_size: The batch size limit in bytes. A larger record gets its own batch.
             buffer_memory: The maximum bytes of undelivered records.
             max_in_flight: The maximum number of requests in flight per broker.
@@ -159,7 +159,8 @@ class Client:
         settings = ProducerSettings(
             acks=acks,
             enable_idempotence=enable_idempotence,
-            linger_ms=linger_ms,
+            linger_ms=0 if linger_ms is None else linger_ms,
+            adaptive_batching=linger_ms is None,
             batch_size=batch_size,
             buffer_memory=buffer_memory,
             max_in_flight=max_in_flight,

@@ -59,6 +59,7 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acks: int | str = "all"
     enable_idempotence: bool | None = None
     linger_ms: float = 0
+    adaptive_batching: bool = False
     batch_size: int = MIB
     buffer_memory: int = 64 * MIB
     max_in_flight: int = 5

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import Partitioner
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
+from flyq.client.producer.linger import AdaptiveLinger
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, unknown_delivery
 from flyq.client.retry import Backoff
@@ -56,7 +57,7 @@ class Accumulator:
         self,
         *,
         batch_size: int,
-        linger: float,
+        linger: float | None,
         buffer_memory: int,
         max_request_bytes: int,
         delivery_timeout: float,
@@ -69,7 +70,10 @@ class Accumulator:
         self.wake_at = float("inf")
         self.buffer_memory = buffer_memory
         self._batch_size = batch_size
-        self._linger = linger
+        self._linger = linger or 0.0
+        self.adaptive = AdaptiveLinger(buffer_memory, delivery_timeout) if linger is None else None
+        self.appended = 0  # records since `observe_load`
+        self._finished_bytes = 0
         self._max_request = max_request_bytes
         self._delivery_timeout = delivery_timeout
         self._backoff = backoff
@@ -139,6 +143,7 @@ class Accumulator:
         batch.values.append(value)
         batch.size += size
         self.buffered += size
+        self.appended += 1
         return batch
 
     def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
@@ -156,6 +161,7 @@ class Accumulator:
         batch.values.append(value)
         batch.size = filled
         self.buffered = buffered
+        self.appended += 1
         return batch
 
     def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
@@ -164,7 +170,8 @@ class Accumulator:
         if full is not None:
             full.seal(self._codec, checksum=self.sequencer is None)
             full.ready_at = now
-        batch = Batch(queue.topic.name, queue.partition, now + self._linger, now + self._delivery_timeout)
+        ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
+        batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout)
         if not queue.in_flight:  # else the answer to what is under way wakes the owner
             wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
             if wake_at < self.wake_at:
@@ -212,6 +219,20 @@ class Accumulator:
         return topic.queues[partition]
 
     # -- what to send -------------------------------------------------------------------------------------
+
+    def observe_load(self, now: float) -> bool:
+        """Update adaptive batching. Returns whether the producer is busy; if so, the owner must call again soon."""
+        records, self.appended = self.appended, 0
+        if self.adaptive is None:
+            return False
+        if self.adaptive.observe(records, self._finished_bytes + self.buffered):
+            self.skip_linger(now)
+        return self.adaptive.busy
+
+    def expedite(self, batch: Batch, now: float) -> None:
+        """End the adaptive wait of a batch, because a caller is waiting for its result."""
+        if self.adaptive is not None and batch.ready_at > now:
+            batch.ready_at = self.wake_at = now
 
     def ready(self, now: float) -> list[PartitionQueue]:
         return [queue for queue in self._active if self._ready_at(queue) <= now]
@@ -469,6 +490,7 @@ class Accumulator:
 
     def _finish(self, batch: Batch, base_offset: int, error: FlyqError | None) -> None:
         self.buffered -= batch.size
+        self._finished_bytes += batch.size
         batch.finish(base_offset, error)
 
     def _settle(self, queue: PartitionQueue) -> None:

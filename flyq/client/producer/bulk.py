@@ -168,6 +168,7 @@ def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: i
     batch.values.extend(values)
     batch.size += size
     machine.buffered += size
+    machine.appended += count
     return Span(batch, at, count)
 
 

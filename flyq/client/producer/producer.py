@@ -60,7 +60,7 @@ class Producer:
         self._wall_ms = (clock or SystemClock()).wall_ms
         self._machine = Accumulator(
             batch_size=min(settings.batch_size, settings.max_request_bytes),
-            linger=settings.linger_ms / 1000,
+            linger=None if settings.adaptive_batching else settings.linger_ms / 1000,
             buffer_memory=settings.buffer_memory,
             max_request_bytes=settings.max_record_bytes,
             delivery_timeout=settings.delivery_timeout_ms / 1000,
@@ -225,11 +225,11 @@ class Producer:
                     raise
                 rechecked = True
                 await self._recheck(topic)
-        now = self._time()
-        if self._sender.due <= now or self._yield_at <= now:
-            # calls that never wait would keep the loop from sending what they bring, and from everything else
-            self._yield_at = now + _YIELD_INTERVAL
+        yield_at = self._yield_at
+        if yield_at <= self._time():  # a send loop must not starve the sender and other tasks
             await self._yield.take()
+            if self._yield_at == yield_at:  # concurrent send loops share one interval
+                self._yield_at = self._time() + _YIELD_INTERVAL
         return delivery
 
     async def send_and_wait(
@@ -276,8 +276,12 @@ class Producer:
                     raise
                 rechecked = True
                 await self._recheck(topic)
-        self._sender.pump_if_due()
+        self._expedite(delivery._batch)
         return await delivery
+
+    def _expedite(self, batch: Batch) -> None:
+        self._machine.expedite(batch, self._time())
+        self._sender.pump_if_due()
 
     # -- many records -------------------------------------------------------------------------------------
 

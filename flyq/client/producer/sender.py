@@ -73,6 +73,9 @@ class Sender:
     ) -> None:
         self.topics = Topics(cluster, machine, settings.partitioner, lambda: self.arm(0.0))
         self.due = _NEVER
+        self.load_interval = 0.0
+        """Seconds between observations of a busy producer; 0 means every loop iteration."""
+        self._busy = False
         self._cluster = cluster
         self._machine = machine
         self._acks = settings.acks_number
@@ -149,9 +152,22 @@ class Sender:
             self._identity.fetch_soon()
         for broker_id, queues in self._by_leader(now).items():
             self._send(broker_id, queues, now)
+        if not self._busy:
+            self._observe_load(now)
         self._machine.wake_at = self._machine.next_wakeup()
         deadline = min((min(r.deadline, r.suspect_at) for r in self._requests), default=_NEVER)
         self.arm(min(self._machine.wake_at, deadline))
+
+    def _observe_load(self, now: float) -> None:
+        self._busy = self._machine.observe_load(now)
+        if self._busy and self.load_interval:
+            self._loop.call_later(self.load_interval, self._observe_again)
+        elif self._busy:
+            self._loop.call_soon(self._observe_again)
+
+    def _observe_again(self) -> None:
+        self._observe_load(self._loop.time())
+        self.pump_if_due()
 
     def _resume(self) -> None:
         """There are newer leaders."""
