@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import Protocol
 
 stopwatch = time.perf_counter
@@ -21,7 +22,9 @@ class Clock(Protocol):
         ...
 
 
-_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+boot_time = partial(time.clock_gettime, BOOT_CLOCK)
+"""`SystemClock.monotonic` without the cost of a Python call, for per-record loops."""
 
 
 class SystemClock:
@@ -31,4 +34,4 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
     def monotonic(self) -> float:
-        return time.clock_gettime(_BOOTTIME)
+        return time.clock_gettime(BOOT_CLOCK)

@@ -16,12 +16,12 @@ import sys
 from array import array
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
 from flyq.host.filesystem import Buffer
-from flyq.model.cbor import array_length, decode_next, encode
+from flyq.model.cbor import array_length, decode, decode_next, encode
 from flyq.model.errors import CorruptBatch, MalformedCbor
 from flyq.model.limits import KIB, MAX_HEADERS_PER_RECORD
 from flyq.records.header_scan import check_header_column
@@ -44,6 +44,23 @@ class Columns(msgspec.Struct):
     values: list[bytes | None]
     headers: list[Headers | None] | None
     offsets: array[int] | None
+
+
+_RecordHeaders = Annotated[tuple[tuple[str, bytes | None], ...], msgspec.Meta(max_length=MAX_HEADERS_PER_RECORD)]
+
+
+class _Body(msgspec.Struct, array_like=True):
+    """The column types, for msgspec to check without a Python loop."""
+
+    timestamps: bytes | None
+    keys: list[bytes | None] | None
+    values: list[bytes | None]
+    headers: list[_RecordHeaders | None] | None
+    offsets: bytes | None
+
+
+def _typed(columns: object) -> _Body:
+    return msgspec.convert(columns, _Body, builtin_types=(bytes,))  # otherwise text would be decoded as Base64
 
 
 def encode_body(
@@ -101,6 +118,8 @@ def decode_body(body: Buffer, record_count: int) -> Columns:
     before entries are made: a small body cannot fill the reader's memory."""
     if not body or body[0] != _FIVE[0]:
         raise CorruptBatch("a batch body must be an array of five columns")
+    if len(body) <= _SCAN_FROM and (columns := _small_body(body, record_count)) is not None:
+        return columns
     stream = io.BytesIO(body)
     stream.seek(1)
     try:
@@ -122,6 +141,20 @@ def decode_body(body: Buffer, record_count: int) -> Columns:
         None if headers is None else _headers(headers, record_count),
         _offsets(offsets, record_count),
     )
+
+
+def _small_body(body: Buffer, count: int) -> Columns | None:
+    """Decode all columns in one call. Return None if they must be decoded one by one to name an error."""
+    try:
+        found = _typed(decode(body, max_depth=4))
+    except (MalformedCbor, msgspec.ValidationError):
+        return None
+    keys, values, headers = found.keys, found.values, found.headers
+    for column in (keys, values, headers):
+        if column is not None and len(column) != count:
+            return None
+    timestamps = None if found.timestamps is None else _unpack("timestamps", "q", found.timestamps, count)
+    return Columns(timestamps, keys, values, headers, None if found.offsets is None else _offsets(found.offsets, count))
 
 
 def _column(body: Buffer, stream: io.BytesIO, count: int, *, depth: int) -> Any:
@@ -176,16 +209,6 @@ def _headers(column: Any, count: int) -> list[Headers | None]:
     if type(column) is not list or len(column) != count:
         raise CorruptBatch(f"the headers column does not contain {count} entries")
     try:
-        return [None if entry is None else _record_headers(entry) for entry in column]
-    except (TypeError, ValueError):
+        return _typed((None, None, [], column, None)).headers or []
+    except msgspec.ValidationError:
         raise CorruptBatch("the headers column must contain only [name, value] pairs") from None
-
-
-def _record_headers(entry: list[list[Any]]) -> Headers:
-    if type(entry) is not list or len(entry) > MAX_HEADERS_PER_RECORD:
-        raise TypeError
-    pairs = tuple([(name, value) for name, value in entry])
-    for name, value in pairs:
-        if type(name) is not str or type(value) not in _BYTES_OR_NULL:
-            raise TypeError
-    return pairs

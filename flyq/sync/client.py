@@ -213,10 +213,7 @@ class Client:
             max_decompressed_bytes=max_decompressed_bytes,
             check_crcs=check_crcs,
         )
-        consumer = Consumer(self, background, inner)
-        assert self._end is not None
-        self._end.consumers.add(consumer)
-        return consumer
+        return Consumer(self, background, inner)
 
     @same_doc(api.Client.lookup)
     def lookup(
@@ -270,7 +267,6 @@ class ClientCloser:
         self._inner = inner
         self._background = background
         self._inboxes: list[Inbox] = []
-        self.consumers: weakref.WeakSet[Consumer] = weakref.WeakSet()
 
     def add(self, inbox: Inbox) -> None:
         """A new producer's."""
@@ -286,8 +282,6 @@ class ClientCloser:
         client = self._client()
         if client is not None:
             client._closed = True
-        for consumer in list(self.consumers):
-            consumer._settle()
         try:
             await asyncio.gather(*(inbox.finish() for inbox in self._inboxes))
             await self._inner.aclose()

@@ -18,25 +18,20 @@ from flyq.client.group.consumer import GroupConsumer
 from flyq.client.records import ConsumerRecord, Handler, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
-from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.sync.background import Background
-from flyq.sync.batch_cursor import BatchCursor
 from flyq.sync.executor import DaemonExecutor
 from flyq.sync.wrappers import blocking, in_loop, same_doc
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_SETTLE_SECONDS = 0.05
-"""How often an iterating thread reports its position to the loop."""
 _AT_ONCE = 500
 """Records that `backwards` brings with one call into the loop."""
 
 _BUSY = "another thread is reading from this consumer; use one consumer per thread"
-
-_now = SystemClock().monotonic
+_NO_RECORDS: Iterable[ConsumerRecord] = ()
 
 
 class Consumer:
@@ -52,8 +47,7 @@ class Consumer:
         self._started = False
         self._start_lock = threading.Lock()
         self._polling = threading.Lock()
-        self._cursor: BatchCursor | None = None
-        self._due = 0.0
+        self._cursor = _NO_RECORDS
 
     # -- life ---------------------------------------------------------------------------------------------
 
@@ -96,8 +90,7 @@ class Consumer:
 
     async def _finish(self, kind: type[BaseException] | None) -> None:
         """`kind` None: the block was left well, so what is in hand is done."""
-        self._settle()
-        self._cursor = None
+        self._cursor = _NO_RECORDS
         await self._inner.__aexit__(kind, None, None)
 
     @property
@@ -112,6 +105,7 @@ class Consumer:
         return self._iterate()
 
     def _iterate(self) -> Iterator[ConsumerRecord]:
+        background = self._background
         while True:
             try:
                 record = self._next()
@@ -120,6 +114,10 @@ class Consumer:
                     return
                 raise
             yield record
+            for record in self._cursor:
+                if background.forked:
+                    break
+                yield record
 
     @same_doc(AsyncConsumer.getone)
     def getone(self) -> ConsumerRecord:
@@ -131,8 +129,6 @@ class Consumer:
     ) -> dict[TopicPartition, list[ConsumerRecord]]:
 
         async def get() -> dict[TopicPartition, list[ConsumerRecord]]:
-            self._settle()
-            self._cursor = None
             return await self._inner.getmany(timeout_ms=timeout_ms, max_records=max_records)
 
         def unwanted(found: dict[TopicPartition, list[ConsumerRecord]]) -> None:
@@ -146,8 +142,6 @@ class Consumer:
         inner = self._inner.batches(max_records=max_records, timeout_ms=timeout_ms)
 
         async def step() -> records.ConsumerBatch | None:
-            self._settle()
-            self._cursor = None
             return await anext(inner, None)
 
         def unwanted(batch: records.ConsumerBatch | None) -> None:
@@ -284,12 +278,11 @@ class Consumer:
     # -- how ----------------------------------------------------------------------------------------------
 
     def _run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        async def settled() -> T:
-            self._settle()
+        async def invoke() -> T:  # invalid arguments must raise in the task, which reports to the caller
             return await call(*args, **kwargs)
 
         self._ready()
-        return self._background.run(settled)
+        return self._background.run(invoke)
 
     def _ready(self) -> None:
         if not self._started:
@@ -307,37 +300,17 @@ class Consumer:
         if not polling.acquire(blocking=False):
             raise UsageError(_BUSY)
         try:
-            cursor = self._cursor
-            record = cursor.hand_next() if cursor is not None and not self._background.forked else None
+            record = None if self._background.forked else next(iter(self._cursor), None)
             if record is None:
+                self._cursor = _NO_RECORDS
                 self._background.check()
                 self._ready()
-                record = self._background.run_taking(self._next_batch, lambda record: self._rewind([record]))
-                self._due = _now() + _SETTLE_SECONDS
-            elif _now() >= self._due:
-                self._background.tell(self._settle)
-                self._due = _now() + _SETTLE_SECONDS
+                record, self._cursor = self._background.run_taking(
+                    self._inner._next_records, lambda found: self._rewind([found[0]])
+                )
             return record
         finally:
             polling.release()
-
-    async def _next_batch(self) -> ConsumerRecord:
-        self._settle()
-        self._cursor = None
-        record = None
-        while record is None:
-            self._inner._begin_call()
-            chunk = await self._inner._next_chunk(None)
-            if chunk is not None:
-                cursor = BatchCursor(chunk, self._inner)
-                record = cursor.hand_next()
-                cursor.settle()
-        self._cursor = cursor
-        return record
-
-    def _settle(self) -> None:
-        if self._cursor is not None:
-            self._cursor.settle()
 
     def _rewind(self, firsts: Iterable[ConsumerRecord]) -> None:
         """A call was interrupted while its result came: the records are handed out again."""

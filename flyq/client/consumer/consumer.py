@@ -1,7 +1,7 @@
 """The consumer API: assignment, positions and record iteration.
 
-A `Fetcher` prefetches batches. They are decoded here one at a time, and records are returned without suspending for
-each one. The position advances when a record is returned.
+A `Fetcher` prefetches batches. Partitions take turns to have some decoded, and records are returned without suspending
+for each one. The position advances when a record is returned.
 
 Between two records the application may seek or pause, another call may continue the batch, or the topic may be
 recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid` before it sets a position.
@@ -12,12 +12,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
+from functools import partial
 from types import TracebackType
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import first_error, list_offsets
 from flyq.client.consumer.backwards import read_backwards
-from flyq.client.consumer.decode import check, is_heavy, to_records
+from flyq.client.consumer.cursor import Cursor
+from flyq.client.consumer.decode import is_heavy, read_run
 from flyq.client.consumer.fetch_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
@@ -25,6 +27,7 @@ from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
+from flyq.host.clock import stopwatch
 from flyq.model.errors import (
     ClientClosed,
     CorruptBatch,
@@ -37,11 +40,13 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
+from flyq.records.header import parse_header
 
 _Records = dict[TopicPartition, list[ConsumerRecord]]
 
 _YIELD_INTERVAL = 0.005
 """Seconds after which a consumer that never has to wait lets the loop run once."""
+_MAX_TURN_RECORDS = 8192
 
 
 class Consumer:
@@ -70,6 +75,9 @@ class Consumer:
         """By the call under way."""
         self._asking = False
         self._yield_at = 0.0
+        self._turn_records = 1
+        """A partition's turn ends with the batch that reaches this number of records."""
+        self._turn_started = 0.0
         self._closed = False
         self._loop = asyncio.get_running_loop()
 
@@ -370,18 +378,47 @@ class Consumer:
     async def _iterate(self) -> AsyncIterator[ConsumerRecord]:
         while not self._closed:
             try:
-                chunk = await self._next_chunk(None)
+                record, cursor = await self._next_records()
             except ClientClosed:
                 return
-            if chunk is None:
-                continue
-            state, generation, first = chunk.state, chunk.generation, chunk.at
-            for at, record in enumerate(chunk.records[first:] if first else chunk.records, first + 1):
-                chunk.at = at
-                state.position = record.offset + 1
+            yield record
+            for record in cursor:
                 yield record
-                if state.generation != generation or chunk.at != at:
-                    break  # sought, paused, reset; or another call went on with the batch
+            del cursor  # frees its batches while waiting for more
+            self._begin_call()
+
+    async def _next_records(self) -> tuple[ConsumerRecord, Cursor]:
+        """Wait for a record. Return it with a cursor over the decoded records that follow it."""
+        while True:
+            self._begin_call()
+            self._resize_turn()
+            chunk = await self._next_chunk(None)
+            if chunk is not None and (cursor := self._open_cursor(chunk)) is not None:
+                record = chunk.records[chunk.at]
+                self._returned(chunk, chunk.at + 1, record)
+                if chunk.at < len(chunk.records):
+                    chunk.state.on_settle = partial(self._close_cursor, chunk, cursor)
+                return record, cursor
+
+    def _resize_turn(self) -> None:
+        """Size turns to last about `_YIELD_INTERVAL`, so that a slow application changes partition after each batch."""
+        chunk = self._chunk
+        if chunk is not None and chunk.is_valid and chunk.at == len(chunk.records):
+            affordable = int(chunk.at * _YIELD_INTERVAL / max(stopwatch() - self._turn_started, 1e-6))
+            self._turn_records = max(1, min(affordable, 2 * self._turn_records, _MAX_TURN_RECORDS))
+
+    def _open_cursor(self, chunk: Chunk) -> Cursor | None:
+        """Return a cursor that starts after the chunk's next record, or None if that record may not be returned."""
+        return Cursor(chunk.records, chunk.at + 1)
+
+    def _close_cursor(self, chunk: Chunk, cursor: Cursor) -> None:
+        if (end := cursor.stop()) > chunk.at:
+            self._returned(chunk, end, chunk.records[end - 1])
+
+    def _returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
+        """Account for the records from `chunk.at` to `end`, which iteration has returned one at a time."""
+        chunk.at = end
+        chunk.state.position = last.offset + 1 if end < len(chunk.records) else chunk.next_offset
 
     async def getone(self) -> ConsumerRecord:
         """Wait for one record.
@@ -393,6 +430,7 @@ class Consumer:
             FlyqError: See `getmany`.
         """
         self._begin_call()
+        self._resize_turn()
         while True:
             chunk = await self._next_chunk(None)
             if chunk is not None and (found := self._hand_out({chunk.state.tp: chunk.take(1)})):
@@ -563,6 +601,8 @@ class Consumer:
         """Add records to `found` until it holds `limit` or the deadline is over (`only_first`: it is over with the
         first). A cancelled call takes nothing: the positions go back. An error waits until what came before it was
         handed out."""
+        if self._fetcher is not None:  # every partition gets a share of the result
+            self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
         before, self._found = self._found, found
         try:
             while found.count < limit:
@@ -599,7 +639,7 @@ class Consumer:
             if chunk.at < len(chunk.records):
                 return chunk
             chunk.state.position = chunk.next_offset
-        self._chunk = None
+        self._chunk = chunk = None
         if self._asking:
             raise UsageError("another task is already reading from this consumer; only one may read at a time")
         self._asking = True
@@ -611,9 +651,9 @@ class Consumer:
     async def _decode_next(self, deadline: float | None) -> Chunk | None:
         fetcher = self._open_fetcher()
         while True:
-            if self._loop.time() >= self._yield_at:
+            if stopwatch() >= self._yield_at:
                 await asyncio.sleep(0)
-                self._yield_at = self._loop.time() + _YIELD_INTERVAL
+                self._yield_at = stopwatch() + _YIELD_INTERVAL
             fetcher = self._open_fetcher()
             self._raise_pending_error()
             state = fetcher.state.next_ready()
@@ -625,9 +665,9 @@ class Consumer:
                     return None
                 if not await fetcher.wait(deadline):
                     return None
+                self._yield_at = stopwatch() + _YIELD_INTERVAL
             elif state.ready:
                 chunk = await self._decode(fetcher, state)
-                fetcher.pump()  # the next fetch is on its way while the user works
                 if chunk is not None:
                     self._chunk = chunk
                     return chunk
@@ -635,21 +675,17 @@ class Consumer:
                 raise state.error
 
     async def _decode(self, fetcher: Fetcher, state: PartitionState) -> Chunk | None:
-        """The first batch of a partition; None when it holds nothing to hand out, or the user went elsewhere."""
-        received, generation = state.ready[0], state.generation
-        data, header = received
-        arguments = (state.tp.topic, state.tp.partition, data, header, state.position)
+        """Decode a partition's next batches. Return None if they have no records or the position has moved."""
+        data, generation = state.ready[0][state.decoded :], state.generation
+        header = parse_header(data)
+        max_records = 1 if state.position == state.moved_to else self._turn_records  # every partition starts soon
+        arguments = (state.tp, data, state.position, max_records, self.settings)
+        self._turn_started = stopwatch()
         try:
-            check(
-                data,
-                header,
-                check_crc=self.settings.check_crcs,
-                max_decompressed=self.settings.max_decompressed_bytes,
-            )
             if is_heavy(data, header):
-                records = await asyncio.to_thread(to_records, *arguments)
+                records, size, next_offset = await asyncio.to_thread(read_run, *arguments)
             else:
-                records = to_records(*arguments)
+                records, size, next_offset = read_run(*arguments)
         except (CorruptBatch, UnsupportedCodec) as error:
             if state.generation == generation:
                 named = type(error)(
@@ -659,17 +695,19 @@ class Consumer:
                 self._cluster.events.emit(
                     "corrupt_batch", named.message, topic=state.tp.topic, partition=state.tp.partition
                 )
+                fetcher.pump()
             return None
         if state.generation != generation or state.paused:
             return None
-        fetcher.state.take(state)
+        if fetcher.state.take(state, size):
+            fetcher.pump()
         if not records:
             first = state.empty.start if state.empty.stop == state.position else state.position
-            state.empty = range(first, header.next_offset)
-            state.position = header.next_offset
+            state.empty = range(first, next_offset)
+            state.position = next_offset
             return None
-        state.empty = range(records[-1].offset + 1, header.next_offset)
-        return Chunk(state, records, header.next_offset)
+        state.empty = range(records[-1].offset + 1, next_offset)
+        return Chunk(state, records, next_offset)
 
     def _raise_pending_error(self) -> None:
         """Subclass hook: raise any error that must be reported before more records are returned."""

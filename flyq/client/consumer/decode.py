@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import repeat
 
 from flyq.client.records import ConsumerRecord
+from flyq.client.settings import ConsumerSettings
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch
+from flyq.model.errors import CorruptBatch, UnsupportedCodec
+from flyq.model.ids import TopicPartition
 from flyq.records.compression import NONE, plain_size
-from flyq.records.header import HEADER_SIZE, BatchHeader, check_batch
+from flyq.records.header import HEADER_SIZE, BatchHeader, check_batch, parse_header
 from flyq.records.reader import decode_columns, record_offsets, record_timestamps
 
-_MANY = 256 * 1024
-"""A body of that many bytes once inflated takes long enough to decode in a thread."""
+if accelerator.ENABLED:
+    from flyq.records._decode import RecordSequence
+
+Decoded = tuple[Sequence[ConsumerRecord], int, int]
+"""The records of consecutive batches, the size of those batches, and the offset after them."""
+
+_MAX_INLINE = 256 * 1024
+"""The most bytes that the event loop decompresses at a time. Larger batches go to a thread."""
 
 
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
@@ -38,8 +47,63 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
 
 
 def is_heavy(batch: Buffer, header: BatchHeader) -> bool:
-    """Does it take long enough to inflate to be worth a thread? For a batch that passed `check`."""
-    return header.codec != NONE and plain_size(header.codec, memoryview(batch)[HEADER_SIZE : header.size]) > _MANY
+    """Whether the batch should be decompressed in a thread."""
+    return _decompressed_size(batch, header) > _MAX_INLINE
+
+
+def _decompressed_size(batch: Buffer, header: BatchHeader) -> int:
+    """The declared size of a compressed body. 0 if it is not compressed, or if `check` will refuse it."""
+    if header.codec == NONE or header.record_count == 0:
+        return 0
+    try:
+        return plain_size(header.codec, memoryview(batch)[HEADER_SIZE : header.size])
+    except CorruptBatch:
+        return 0
+
+
+def _decompression_budget(data: memoryview, settings: ConsumerSettings) -> int:
+    return min(max(_decompressed_size(data, parse_header(data)), _MAX_INLINE), settings.max_decompressed_bytes)
+
+
+def python_read_run(
+    tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
+) -> Decoded:
+    """Decode the first batch of `data`, and further batches while there are fewer than `max_records` records.
+
+    `data` holds whole batches with valid lengths. Raises `CorruptBatch` or `UnsupportedCodec` for the first batch only;
+    a later invalid batch ends the result, so that the records before it are delivered.
+    """
+    records: list[ConsumerRecord] = []
+    at, next_offset, budget = 0, from_offset, _decompression_budget(data, settings)
+    while at < len(data) and len(records) < max_records:
+        header = parse_header(data, at)
+        batch = data[at : at + header.size]
+        budget -= _decompressed_size(batch, header)
+        if at and budget < 0:
+            break
+        try:
+            check(batch, header, check_crc=settings.check_crcs, max_decompressed=settings.max_decompressed_bytes)
+            records += to_records(tp.topic, tp.partition, batch, header, from_offset)
+        except (CorruptBatch, UnsupportedCodec):
+            if at:
+                break
+            raise
+        at += len(batch)
+        next_offset = header.next_offset
+    return records, at, next_offset
+
+
+def compiled_read_run(
+    tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
+) -> Decoded:
+    """Like `python_read_run`, which also handles any batch that the accelerator does not accept."""
+    records = RecordSequence(ConsumerRecord, tp.topic, tp.partition)
+    budget = _decompression_budget(data, settings)
+    size, next_offset = records.load(data, from_offset, max_records, budget, settings.check_crcs)
+    return (records, size, next_offset) if size else python_read_run(tp, data, from_offset, max_records, settings)
+
+
+read_run = compiled_read_run if accelerator.ENABLED else python_read_run
 
 
 def to_records(
@@ -51,7 +115,9 @@ def to_records(
         return []
     columns = decode_columns(batch, header)
     keys: Iterable[bytes | None] = repeat(None) if columns.keys is None else columns.keys
-    headers: Iterable[object] = repeat(()) if columns.headers is None else [h or () for h in columns.headers]
+    headers: Iterable[object] = columns.headers or repeat(())
+    if columns.headers and not all(columns.headers):
+        headers = [pairs or () for pairs in columns.headers]
     records = list(
         map(
             ConsumerRecord,

@@ -21,8 +21,9 @@ from flyq.client.retry import Backoff
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResult
+from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3
@@ -30,6 +31,8 @@ FETCHES_PER_BROKER = 3
 ready to be fetched while it waits for data of the rest."""
 
 _NEVER = float("inf")
+_RUN_BYTES = MIB
+"""Consecutive batches are buffered together, and freed together, up to this size."""
 
 Leaders = Callable[[TopicPartition], PartitionView | None]
 
@@ -43,13 +46,6 @@ class Reset(NamedTuple):
 POLICY = {"earliest": Reset(AT_EARLIEST), "latest": Reset(AT_LATEST), "none": None}
 
 
-class Received(NamedTuple):
-    """A batch that waits to be handed out."""
-
-    data: memoryview
-    header: BatchHeader
-
-
 class PartitionState:
     """One partition; see the module. `error` is raised to the user when he comes to it, until he seeks or skips;
     `reset` is a look-up of the position that is to be made. `moves` counts how often it was sent elsewhere
@@ -57,15 +53,17 @@ class PartitionState:
     `was_reset`: the position was reset because it was out of range; the group assignment clears this."""
 
     __slots__ = (
-        "attempts", "buffered", "empty", "error", "fetch_from", "generation", "high_watermark", "in_flight",
-        "last_epoch", "log_start", "moved_to", "moves", "paused", "position", "ready", "reset", "retry_at",
-        "skip_to", "topic_id", "tp", "trouble", "was_reset",
+        "_position", "attempts", "buffered", "decoded", "empty", "error", "fetch_from", "generation", "high_watermark",
+        "in_flight", "last_epoch", "log_start", "moved_to", "moves", "on_settle", "paused", "ready", "reset",
+        "retry_at", "skip_to", "topic_id", "tp", "trouble", "was_reset",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, topic_id: int) -> None:
         self.tp = tp
         self.topic_id = topic_id
-        self.position = -1
+        self._position = -1
+        self.on_settle: Callable[[], None] | None = None
+        """Set while a cursor is open on this partition."""
         self.moved_to = -1
         self.was_reset = False
         self.empty = range(0)
@@ -77,7 +75,10 @@ class PartitionState:
         self.generation = 0
         self.moves = 0
         self.in_flight = 0
-        self.ready: deque[Received] = deque()
+        self.ready: deque[memoryview] = deque()
+        """Runs of consecutive batches."""
+        self.decoded = 0
+        """Bytes of the first run that have been decoded."""
         self.buffered = 0
         self.error: FlyqError | None = None
         self.skip_to = -1
@@ -86,6 +87,22 @@ class PartitionState:
         self.attempts = 0
         self.retry_at = 0.0
         self.trouble: FlyqError | None = None
+
+    def settle(self) -> None:
+        """Stop the open cursor, if any, and account for the records that it has returned."""
+        if (apply := self.on_settle) is not None:
+            self.on_settle = None
+            apply()
+
+    @property
+    def position(self) -> int:
+        self.settle()
+        return self._position
+
+    @position.setter
+    def position(self, offset: int) -> None:
+        self.settle()
+        self._position = offset
 
     def move(self, offset: int) -> None:
         """Go on at `offset`: what was received, asked for or wrong before does not count any more."""
@@ -104,7 +121,7 @@ class PartitionState:
         self.generation += 1
         self.in_flight = 0
         self.ready.clear()
-        self.buffered = 0
+        self.buffered = self.decoded = 0
         self.retry_at = 0.0
 
     def look_up(self, reset: Reset) -> None:
@@ -152,6 +169,16 @@ class FetchState:
                 state = self.partitions[tp] = PartitionState(tp, topic_id)
                 state.reset = reset
         self._turns = deque(self.partitions.values())
+
+    def add(self, tp: TopicPartition, topic_id: int, reset: Reset | None) -> PartitionState:
+        """Assign one more partition. It replaces one of the same name, which a deleted topic may have left."""
+        if (old := self.partitions.pop(tp, None)) is not None:
+            self.move(old, -1)
+            self._turns.remove(old)
+        state = self.partitions[tp] = PartitionState(tp, topic_id)
+        state.reset = reset
+        self._turns.append(state)
+        return state
 
     def move(self, state: PartitionState, offset: int) -> None:
         self._clear(state)
@@ -266,15 +293,15 @@ class FetchState:
         at = 0
         try:
             while at < len(data):
-                at += self._take_batch(state, data, at, frame_size)
+                at += self._take_run(state, data, at, frame_size)
         except CorruptBatch as error:
             state.error = error
-        if data and state.fetch_from > state.position:
+        if at:
             self._to_end(state)
         return True
 
-    def _take_batch(self, state: PartitionState, data: memoryview, at: int, frame_size: int) -> int:
-        """Put the batch at `at` to the others and return its size."""
+    def _take_run(self, state: PartitionState, data: memoryview, at: int, frame_size: int) -> int:
+        """Buffer the batch at `at` with the batches that continue it, and return their size."""
         expected = state.fetch_from
         left = len(data) - at
         if left < HEADER_SIZE:
@@ -303,13 +330,17 @@ class FetchState:
                 f"{header.last_offset}",
                 where,
             )
-        size = header.size
+        size, next_offset = header.size, header.next_offset
+        if size < left and next_offset < MAX_OFFSET:
+            rest = data[at + size : at + _RUN_BYTES]
+            more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch, False)
+            size += more
         piece = data[at : at + size]
         # a small piece of a large answer would keep all of that in memory
-        state.ready.append(Received(piece if len(data) * 4 >= frame_size else memoryview(bytes(piece)), header))
+        state.ready.append(piece if len(data) * 4 >= frame_size else memoryview(bytes(piece)))
         state.buffered += size
         self.buffered += size
-        state.fetch_from = header.next_offset
+        state.fetch_from = next_offset
         state.last_epoch = header.leader_epoch
         state.skip_to = -1
         return size
@@ -349,17 +380,25 @@ class FetchState:
                 return state
         return None
 
-    def take(self, state: PartitionState) -> Received:
-        received = state.ready.popleft()
-        state.buffered -= received.header.size
-        self.buffered -= received.header.size
-        return received
+    def take(self, state: PartitionState, size: int) -> bool:
+        """Mark `size` more bytes of the first run as decoded. Return whether this made room in a full buffer."""
+        state.decoded += size
+        if state.decoded < len(state.ready[0]):
+            return False
+        freed = len(state.ready.popleft())
+        state.decoded = 0
+        state.buffered -= freed
+        self.buffered -= freed
+        return (
+            0 < self._settings.max_partition_fetch_bytes - state.buffered <= freed
+            or 0 < self._settings.prefetch_bytes - self.buffered <= freed
+        )
 
     def damaged(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
         """A batch that was taken cannot be decoded: its error stays until the user seeks or skips."""
         self._clear(state)
         state.ready.clear()
-        state.buffered = 0
+        state.buffered = state.decoded = 0
         state.generation += 1
         state.in_flight = 0
         state.error = error

@@ -35,7 +35,8 @@ from flyq.protocol import apis
 
 _NEVER = float("inf")
 _TELL_SECONDS = 1.0
-_LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is tried again
+_SMALL_RESPONSE = 16 * 1024
+"""A waiting application gets up to this many bytes before the next fetch is sent, which shortens their latency."""
 
 
 @dataclass(slots=True, eq=False)
@@ -116,8 +117,11 @@ class Fetcher:
         future: asyncio.Future[None] = self._loop.create_future()
         self._waiters.append(future)
         try:
-            async with asyncio.timeout_at(deadline):
+            if deadline is None:
                 await future
+            else:
+                async with asyncio.timeout_at(deadline):
+                    await future
         except TimeoutError:
             return False
         finally:
@@ -284,6 +288,10 @@ class Fetcher:
             response, payload = answer.result()
             if isinstance(response, FetchResponse) and self._fits(fetch.plan, response, payload):
                 self._take(fetch, response, payload)
+                if self._waiters and 0 < len(payload) <= _SMALL_RESPONSE:
+                    self._wake()
+                    self._loop.call_soon(self.pump)
+                    return
             else:
                 error = ConnectionLost("the fetch response does not match the request")
         if error is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.records import ConsumerRecord
@@ -10,12 +10,11 @@ from flyq.model.ids import TopicPartition
 
 
 class Chunk:
-    """The records of a decoded batch; those before `at` have been handed out. It counts for nothing once its
-    partition's `generation` is another one."""
+    """The records of consecutive batches of one partition. Those before `at` have been returned."""
 
     __slots__ = ("at", "generation", "next_offset", "records", "state")
 
-    def __init__(self, state: PartitionState, records: list[ConsumerRecord], next_offset: int) -> None:
+    def __init__(self, state: PartitionState, records: Sequence[ConsumerRecord], next_offset: int) -> None:
         self.state = state
         self.generation = state.generation
         self.records = records
@@ -24,19 +23,16 @@ class Chunk:
 
     @property
     def is_valid(self) -> bool:
-        """Does the partition still go on from here? Else its position is not this chunk's to set."""
+        """Whether the partition still continues here. Also brings `at` up to date."""
+        self.state.settle()
         return self.generation == self.state.generation
 
     def take(self, limit: int) -> list[ConsumerRecord]:
-        """Hand out up to `limit` of what is left (there is something); the position moves behind it."""
-        at, records = self.at, self.records
-        end = self.at = min(at + limit, len(records))
-        if end < len(records):
-            self.state.position = records[end - 1].offset + 1
-            return records[at:end]
-        self.state.position = self.next_offset
-        self.records = []  # the list is the user's now, who may put things into it
-        return records[at:] if at else records
+        """Return between one and `limit` records, and move the position past them."""
+        records = list(self.records[self.at : self.at + limit])
+        self.at += len(records)
+        self.state.position = records[-1].offset + 1 if self.at < len(self.records) else self.next_offset
+        return records
 
 
 class _Start:

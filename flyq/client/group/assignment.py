@@ -38,17 +38,20 @@ class CommitTracker:
         """The first record that is not finished."""
         return self._order[0] if self._order else None
 
-    def added(self, offset: int) -> None:
-        """The next record, in the order of the log. Raises `ValueError` for any other order."""
-        if offset <= self.last:
-            raise ValueError(f"offset {offset} is not greater than the previous offset {self.last}")
-        self.last = offset
-        self._order.append(offset)
+    def added(self, *offsets: int) -> None:
+        """Add the next records in log order. Raises `ValueError` unless they follow the previous ones."""
+        if offsets[0] <= self.last:
+            raise ValueError(f"offset {offsets[0]} is not greater than the previous offset {self.last}")
+        self.last = offsets[-1]
+        self._order.extend(offsets)
 
     def finished(self, offset: int, leader_epoch: int) -> None:
         """It is done. One that never is holds back all that follow."""
-        self._finished[offset] = leader_epoch
-        while self._order and self._order[0] in self._finished:
+        if offset != self._order[0]:
+            self._finished[offset] = leader_epoch
+            return
+        self.committable, self.leader_epoch = self._order.popleft() + 1, leader_epoch
+        while self._finished and self._order[0] in self._finished:
             done = self._order.popleft()
             self.committable, self.leader_epoch = done + 1, self._finished.pop(done)
 
@@ -60,11 +63,11 @@ class AssignedPartition:
     goes on because the offset after what was read is not in the log; counts once all that was read before is done."""
 
     __slots__ = (
+        "_done",
+        "_handed",
         "at_work",
         "committed",
-        "done",
         "gone",
-        "handed",
         "index",
         "key",
         "ready",
@@ -83,8 +86,8 @@ class AssignedPartition:
         self.tp: TopicPartition | None = None
         self.state: PartitionState | None = None
         self.index = 0
-        self.handed: OffsetAndMetadata | None = None
-        self.done: OffsetAndMetadata | None = None
+        self._handed: OffsetAndMetadata | None = None
+        self._done: OffsetAndMetadata | None = None
         self.committed: OffsetAndMetadata | None = None
         self.tracker: CommitTracker | None = None
         self.at_work = 0
@@ -93,6 +96,38 @@ class AssignedPartition:
         self.resume: int | None = None
         self.revoked = False
         self.gone = False
+
+    def settle(self) -> None:
+        """See `PartitionState.settle`."""
+        if self.state is not None:
+            self.state.settle()
+
+    @property
+    def handed(self) -> OffsetAndMetadata | None:
+        """The offset after the records that the application is processing, if any."""
+        self.settle()
+        return self._handed
+
+    @handed.setter
+    def handed(self, offset: OffsetAndMetadata | None) -> None:
+        self.settle()
+        self._handed = offset
+
+    @property
+    def done(self) -> OffsetAndMetadata | None:
+        """The offset after the processed records."""
+        self.settle()
+        return self._done
+
+    @done.setter
+    def done(self, offset: OffsetAndMetadata | None) -> None:
+        self.settle()
+        self._done = offset
+
+    def revoke(self) -> None:
+        """Return no more records."""
+        self.settle()
+        self.revoked = True
 
     def begin_at(self, committed: OffsetAndMetadata | None, index: int) -> None:
         """What the group has committed for it."""
@@ -199,6 +234,7 @@ class AssignmentState:
 
     def remove(self, assignments: Iterable[AssignedPartition], *, lost: bool) -> None:
         for owned in assignments:
+            owned.settle()
             if self.by_key.get(owned.key) is owned:
                 del self.by_key[owned.key]
             if owned.tp is not None and self.by_tp.get(owned.tp) is owned:

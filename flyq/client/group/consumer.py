@@ -13,6 +13,7 @@ from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.consumer import Consumer
+from flyq.client.consumer.cursor import Cursor
 from flyq.client.consumer.fetch_state import Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
@@ -31,7 +32,7 @@ from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.model.errors import ClientClosed, UsageError
+from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
 
 _LOOK_AGAIN = 0.05
@@ -304,27 +305,23 @@ class GroupConsumer(Consumer):
         """Iterate over records until closed. Each record counts as processed when the next is requested."""
         return self._iterate()
 
-    async def _iterate(self) -> AsyncIterator[ConsumerRecord]:
-        while not self._closed:
-            self._begin_call()
-            try:
-                chunk = await self._next_chunk(None)
-            except ClientClosed:
-                return
-            owned = self._session.assignments.of(chunk.state) if chunk is not None else None
-            if chunk is None or owned is None:
-                continue
-            state, generation, first = chunk.state, chunk.generation, chunk.at
-            for at, record in enumerate(chunk.records[first:] if first else chunk.records, first + 1):
-                if not self._session.may_hand_out(owned):
-                    break
-                chunk.at = at
-                state.position = record.offset + 1
-                self._in_hand(owned, record.offset, record)
-                yield record
-                self._begin_call()
-                if state.generation != generation or chunk.at != at:
-                    break  # sought, paused, reset, taken away; or another call went on with the batch
+    def _open_cursor(self, chunk: Chunk) -> Cursor | None:
+        session = self._session
+        membership, owned = session.membership, session.assignments.of(chunk.state)
+        view = None if membership is None else membership.view  # read first: any later change stops the cursor
+        if owned is None or session.conflict is not None or not session.may_hand_out(owned):
+            return None
+        session.assignments.in_hand[owned] = None
+        return Cursor(chunk.records, chunk.at + 1, membership, view, 0.0 if view is None else view.until)
+
+    def _returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
+        owned = self._session.assignments.by_tp[chunk.state.tp]
+        if end - chunk.at > 1:
+            previous = chunk.records[end - 2]
+            owned.hand_out(previous.offset, previous.offset + 1, previous.leader_epoch)
+        owned.finish()
+        owned.hand_out(last.offset, last.offset + 1, last.leader_epoch)
+        super()._returned(chunk, end, last)
 
     def _in_hand(self, owned: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
         session = self._session

@@ -268,13 +268,9 @@ class Rebalance:
     def _read(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
         """Begin fetching. A partition newer than the subscription starts at its beginning, also on older brokers."""
         state = self._fetcher.state
-        chosen = {other: s.topic_id for other, s in state.partitions.items() if other != tp}
-        state.assign(chosen.items(), None)  # a partition of the same name may be left of a topic that is gone
         first = self.topics.get(tp.topic)
         is_new = first is not None and (first.topic_id != owned.key[0] or tp.partition >= len(first.partitions))
-        chosen[tp] = owned.key[0]
-        state.assign(chosen.items(), Reset(AT_EARLIEST) if is_new else self._policy)
-        reading = state.partitions[tp]
+        reading = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._policy)
         self._assignments.place(owned, tp, reading)
         set_position(state, owned, entry, self.start_times.get(owned.key))
         if (offset := self._seeks.pop(owned.key, None)) is not None:
@@ -296,7 +292,7 @@ class Rebalance:
         for owned in back:
             owned.tracked()
             owned.began()
-            owned.revoked = True
+            owned.revoke()
         self._unread(back)
         if back:
             self.spawn(self._release(back))
@@ -362,7 +358,7 @@ class Rebalance:
         held = [owned for owned in self._assignments.by_key.values() if not owned.revoked]
         placed = [owned for owned in held if owned.tp is not None]
         for owned in held:
-            owned.revoked = True
+            owned.revoke()
         try:
             async with asyncio.timeout_at(deadline):
                 if placed and self.listening.is_set():

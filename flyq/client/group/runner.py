@@ -1,8 +1,11 @@
 """Implements `consumer.run`: concurrent handlers, ordered by key or partition, with gap-free commits.
 
-One task polls while there is capacity, and each record is handled in its own task. An unfinished record blocks only its
-partition's commits. `max_poll_interval_ms` applies to the oldest running handler, so a hung handler loses the
-assignment but a series of slow ones does not.
+One task polls while there is capacity. Polled records enter a backlog, and a *pass* calls their handlers one after the
+other in a single task. When a handler suspends or raises, its record keeps that task and is registered with the
+scheduler. Records that must wait for their key or for capacity go to the scheduler too, and each gets its own task.
+
+An unfinished record blocks only its partition's commits. `max_poll_interval_ms` applies to the oldest running handler,
+so a hung handler loses the assignment but a series of slow ones does not.
 """
 
 from __future__ import annotations
@@ -11,11 +14,14 @@ import asyncio
 import inspect
 import signal
 import threading
-from collections.abc import Awaitable, Callable, Hashable
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from concurrent.futures import Executor
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+from types import CoroutineType
+from typing import Any, NamedTuple
 
 from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
@@ -26,10 +32,13 @@ from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
+from flyq.host.clock import stopwatch
 from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
 
 _LOOK_AGAIN = 0.05
 _COMMIT_SECONDS = 3.0
+_PASS_SECONDS = 0.002
+"""A pass starts no handler after this time, so that the event loop runs."""
 _PLAIN_HANDLER = (
     "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
     "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
@@ -48,7 +57,7 @@ class RunSettings(NamedTuple):
     executor: Executor | None = None
 
 
-@dataclass(frozen=True, eq=False, slots=True)
+@dataclass(eq=False, slots=True)
 class _Item:
     owned: AssignedPartition
     tracker: CommitTracker
@@ -58,6 +67,26 @@ class _Item:
     def is_stale(self) -> bool:
         """Whether its partition was lost, or its position moved, after it was read."""
         return self.owned.gone or self.tracker is not self.owned.tracker
+
+
+class _Polled(NamedTuple):
+    """Records of one partition that have neither started nor been queued in the scheduler."""
+
+    owned: AssignedPartition
+    tracker: CommitTracker
+    records: deque[ConsumerRecord]
+
+
+@dataclass(slots=True)
+class _Pass:
+    """The progress of a task that handles records from the backlog."""
+
+    since: float
+    deadline: float
+    finished: int = 0
+    running: ConsumerRecord | None = None
+    """The record, from the first backlog entry, whose handler has been called."""
+    registered: _Item | None = None
 
 
 class Runner:
@@ -96,6 +125,10 @@ class Runner:
         """Records that were read and are not committable: so many are read again after a crash, at most."""
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._backlog: deque[_Polled] = deque()
+        self._pass: _Pass | None = None
+        self._pass_scheduled = False
+        self._context = copy_context()
         self._since: dict[_Item, float] = {}
         self._room = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -210,7 +243,8 @@ class Runner:
 
     def _outstanding(self) -> int:
         trackers = [h.tracker for h in self._session.assignments.by_key.values() if h.tracker is not None]
-        return max(self._scheduler.waiting + self._scheduler.at_work, sum(map(len, trackers)))
+        backlog = sum(len(polled.records) for polled in self._backlog)
+        return max(backlog + self._scheduler.waiting + self._scheduler.at_work, sum(map(len, trackers)))
 
     def _take(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
         owned.goes_on()
@@ -219,9 +253,95 @@ class Runner:
             owned.begins_at(records[0].offset)
             tracker = owned.tracker = CommitTracker()
             owned.top = -1
-        for record in records:
-            tracker.added(record.offset)
-            self._scheduler.add(self._order_key(record), _Item(owned, tracker, record))
+        tracker.added(*[record.offset for record in records])
+        self._backlog.append(_Polled(owned, tracker, deque(records)))
+
+    def _queue_backlog(self) -> None:
+        while self._backlog:
+            owned, tracker, records = self._backlog.popleft()
+            for record in records:
+                self._scheduler.add(self._order_key(record), _Item(owned, tracker, record))
+
+    async def _run_pass(self) -> None:
+        self._loop.call_soon(self._after_pass)  # runs before a suspended handler can resume
+        if not self._scheduler.has_room or self._stopping.is_set():
+            return
+        self._pass = current = _Pass(self._session.now(), stopwatch() + _PASS_SECONDS)
+        if not self._since and self._session.membership is not None:
+            self._session.membership.is_busy(current.since)
+        failure = None
+        try:
+            while self._backlog and await self._call_handlers(current, *self._backlog[0]):
+                self._backlog.popleft()
+        except BaseException as error:
+            if current.running is None:
+                raise
+            failure = error
+        self._end_pass()
+        if (item := current.registered) is not None:
+            await self._handle(self._order_key(item.record), item, partial(_replay, failure))
+
+    async def _call_handlers(
+        self, current: _Pass, owned: AssignedPartition, tracker: CommitTracker, records: deque[ConsumerRecord]
+    ) -> bool:
+        """Handle the first backlog entry. Return whether the pass may continue with the next."""
+        handler, session, scheduler = self._handler, self._session, self._scheduler
+        others_running, task = scheduler.at_work, asyncio.current_task()
+        assert task is not None
+        while records:
+            if tracker is not owned.tracker or not session.may_hand_out(owned):
+                self._queue_backlog()
+                return False
+            record = records.popleft()
+            if others_running and (order_key := self._order_key(record)) in scheduler:
+                scheduler.add(order_key, _Item(owned, tracker, record))
+                continue
+            current.running = record
+            owned.at_work += 1
+            owned.top = record.offset
+            result = handler(record)
+            if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
+                await result
+                if current.registered is not None:
+                    return False
+            elif self._warn_if_plain:
+                self._warn_plain()
+            current.running = None
+            current.finished += 1
+            owned.at_work -= 1
+            tracker.finished(record.offset, record.leader_epoch)
+            # The next handler must not inherit a cancellation or context variables.
+            if stopwatch() >= current.deadline or task.cancelling() or not _is_current(self._context):
+                return False
+        return True
+
+    def _end_pass(self) -> None:
+        """Register the record whose handler suspended or raised in the latest pass, if any."""
+        current, self._pass = self._pass, None
+        if current is None:
+            return
+        if current.running is not None:
+            owned, tracker, _ = self._backlog[0]
+            current.registered = _Item(owned, tracker, current.running)
+            self._scheduler.occupy(self._order_key(current.running))
+            self._since[current.registered] = current.since
+        if not current.finished or not _is_current(self._context):  # each record needs its own task anyway
+            self._queue_backlog()
+
+    def _after_pass(self) -> None:
+        self._pass_scheduled = False
+        self._tell_membership()
+        self._room.set()
+        self._begin()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self._context.copy().run(self._loop.create_task, work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _warn_plain(self) -> None:
+        self._warn_if_plain = False
+        log.warning(_PLAIN_HANDLER, self._settings.concurrency)
 
     def _order_key(self, record: ConsumerRecord) -> Hashable:
         place = (record.topic, record.partition)
@@ -233,6 +353,13 @@ class Runner:
         """Begin what may begin. What is not this consumer's any more is dropped before its handler sees it (O3)."""
         if self._ending:
             return
+        self._end_pass()
+        if self._backlog:
+            if self._stopping.is_set() or not self._scheduler.has_room:
+                self._queue_backlog()
+            elif not self._pass_scheduled:
+                self._pass_scheduled = True
+                self._spawn(self._run_pass())
         held: list[tuple[Hashable, _Item]] = []
         while (found := self._scheduler.take()) is not None:
             order_key, item = found
@@ -247,9 +374,7 @@ class Runner:
             else:
                 owned.at_work += 1
                 owned.top = max(owned.top, item.record.offset)
-                task = self._loop.create_task(self._handle(order_key, item))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+                self._spawn(self._handle(order_key, item))
         for order_key, item in held:
             self._scheduler.back(order_key, item)
         if held and self._again is None:
@@ -259,10 +384,11 @@ class Runner:
         self._again = None
         self._begin()
 
-    async def _handle(self, order_key: Hashable, item: _Item) -> None:
+    async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
+        """Handle a record to its end. `replay` gives the outcome of a first attempt that a pass has made."""
         done = False
         try:
-            await self._attempts(item)
+            await self._attempts(item, replay)
             done = True
         except Exception as error:
             self._fail(item, error)
@@ -284,21 +410,25 @@ class Runner:
                 self._session.rebalance.settle()
             self._begin()
 
-    async def _attempts(self, item: _Item) -> None:
+    async def _before_attempt(self, item: _Item) -> None:
+        while not (item.is_stale or self._session.may_finish(item.owned)):
+            await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
+        if item.is_stale or self._ending:
+            raise _Stopped
+        self._end_pass()  # keeps `_since` in order
+        self._since[item] = self._session.now()
+        self._tell_membership()
+
+    async def _attempts(self, item: _Item, replay: Handler | None) -> None:
         attempt = 0
         while True:
-            while not (item.is_stale or self._session.may_finish(item.owned)):
-                await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
-            if item.is_stale or self._ending:
-                raise _Stopped
+            if replay is None:
+                await self._before_attempt(item)
+            handler, replay = replay or self._handler, None
             attempt += 1
-            self._since.pop(item, None)
-            self._since[item] = self._session.now()
-            self._tell_membership()
             try:
-                if not await user_code.call(self._handler, item.record) and self._warn_if_plain:
-                    self._warn_if_plain = False
-                    log.warning(_PLAIN_HANDLER, self._settings.concurrency)
+                if not await user_code.call(handler, item.record) and self._warn_if_plain:
+                    self._warn_plain()
                 return
             except user_code.ExecutorFailed:
                 raise  # not the record's fault, so it is no dead letter
@@ -341,6 +471,7 @@ class Runner:
 
     def _tell_membership(self) -> None:
         """O3: since when the oldest handler is at work."""
+        self._end_pass()
         membership = self._session.membership
         if membership is None:
             return
@@ -349,6 +480,19 @@ class Runner:
             membership.is_waiting()
         else:
             membership.is_busy(oldest)
+
+
+async def _replay(failure: BaseException | None, record: ConsumerRecord) -> None:
+    if failure is not None:
+        raise failure
+
+
+def _is_current(context: Context) -> bool:
+    """Whether the context variables still have these values."""
+    try:
+        return copy_context() == context
+    except Exception:  # a replaced value could not be compared
+        return False
 
 
 class _Stopped(Exception):

@@ -25,6 +25,19 @@ class KeyedScheduler(Generic[T]):
         """Items that were taken and are not done."""
         return len(self._at_work)
 
+    @property
+    def has_room(self) -> bool:
+        """Whether another item could start without overtaking one that is ready."""
+        return len(self._at_work) < self._concurrency and not self._ready
+
+    def __contains__(self, order_key: Hashable) -> bool:
+        return order_key in self._queues
+
+    def occupy(self, order_key: Hashable) -> None:
+        """Count an item that started without being queued. Its key must have no other items."""
+        self._queues[order_key] = deque()
+        self._at_work.add(order_key)
+
     def add(self, order_key: Hashable, item: T) -> None:
         queue = self._queues.get(order_key)
         if queue is None:

@@ -245,6 +245,8 @@ class GroupSession:
         for error in outcome.values():
             if isinstance(error, OffsetConflict):
                 self.conflict = error
+                for owned in list(self.assignments.in_hand):
+                    owned.settle()  # an open cursor would not raise it
                 self._fetcher.changed()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)

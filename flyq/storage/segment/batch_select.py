@@ -7,6 +7,7 @@ from typing import NamedTuple
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.records.batch_scan import scan_run
 from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
 from flyq.storage.segment.scan import BASE, CRC, DELTA, EPOCH, F_MAGIC, LENGTH, Damage, Fields
@@ -68,6 +69,11 @@ def select(
             break
         at += size
         expected = following
+        if at < have and at - start < max_bytes and expected < limit:
+            size, expected = scan_run(
+                data[at : start + max_bytes], expected, min(limit, epoch_end), fields[EPOCH], True
+            )
+            at += size
     if at > start >= 0:
         return Selection(start, at, first, expected, 0)  # damage behind good batches is met by the next read
     if bad:

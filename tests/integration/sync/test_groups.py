@@ -105,7 +105,7 @@ def test_what_is_asked_back_is_not_handed_out(client: sync.Client, filled: str) 
         inner = consumer._inner
         assert isinstance(inner, GroupConsumer)
         [owned] = inner._session.assignments.by_tp.values()
-        owned.revoked = True
+        consumer._background.do(owned.revoke)
         with pytest.raises(TimeoutError), sync.timeout(0.2):
             consumer.getone()
         owned.revoked = False

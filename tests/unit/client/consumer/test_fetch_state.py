@@ -17,6 +17,7 @@ from flyq.model.errors import CorruptBatch, NotLeader, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST, FetchResult
 from flyq.records.builder import encode_batch, hole_batch
+from flyq.records.header import BatchHeader, parse_header
 
 A, B = TopicPartition("t", 0), TopicPartition("t", 1)
 
@@ -54,6 +55,12 @@ def answer(fetch: FetchState, plan: FetchPlan, *data: bytes) -> list[bool]:
     ]
 
 
+def take(fetch: FetchState, state: PartitionState) -> BatchHeader:
+    header = parse_header(state.ready[0], state.decoded)
+    fetch.take(state, header.size)
+    return header
+
+
 def state_of(fetch: FetchState, tp: TopicPartition = A) -> PartitionState:
     return fetch.partitions[tp]
 
@@ -77,8 +84,8 @@ def test_the_next_fetch_goes_on_behind_what_came_with_its_epoch() -> None:
     assert (state.position, state.fetch_from, state.high_watermark, len(state.ready)) == (0, 7, 99, 2)
     assert fetch.next_ready() is state
     size = state.buffered
-    received = fetch.take(state)
-    assert received.header.next_offset == 5 and fetch.buffered == state.buffered == size - received.header.size
+    header = take(fetch, state)
+    assert header.next_offset == 5 and fetch.buffered == state.buffered == size - header.size
 
 
 def test_a_batch_that_starts_before_the_offset_is_taken() -> None:
@@ -123,7 +130,7 @@ def test_nothing_is_asked_for_while_enough_waits() -> None:
     fetch = machine(A, B, prefetch_bytes=2000)
     answer(fetch, start(fetch), batch(0, 20, 100), b"")
     assert fetch.wanted(0.0, leader) == {}
-    fetch.take(state_of(fetch))
+    take(fetch, state_of(fetch))
     assert len(start(fetch).request.partitions) == 2
 
 
@@ -139,7 +146,7 @@ def test_partitions_take_turns() -> None:
     order = []
     while (state := fetch.next_ready()) is not None:
         order.append(state.tp.partition)
-        fetch.take(state)
+        take(fetch, state)
     assert order == [0, 1, 0]
 
 
@@ -211,8 +218,8 @@ def test_a_small_piece_does_not_hold_a_large_frame() -> None:
     small = len(batch(0, 1))
     for ticket, data in zip(plan.tickets, (frame[:small], frame[small:]), strict=True):
         fetch.received(ticket, FetchResult(size=len(data)), data, len(frame))
-    assert state_of(fetch, A).ready[0].data.obj is not frame.obj
-    assert state_of(fetch, B).ready[0].data.obj is frame.obj, "large payloads are sliced, not copied"
+    assert state_of(fetch, A).ready[0].obj is not frame.obj
+    assert state_of(fetch, B).ready[0].obj is frame.obj, "large payloads are sliced, not copied"
 
 
 @pytest.mark.parametrize(
@@ -235,7 +242,7 @@ def test_damage_is_named_and_can_be_skipped(data: bytes, good: int, skip_to: int
     assert isinstance(state.error, CorruptBatch) and state.error.details["last_offset"] == last
     assert fetch.wanted(9.0, leader) == {}
     for _ in range(good):
-        fetch.take(state)
+        take(fetch, state)
     assert fetch.next_ready() is state
     assert fetch.skip(state) == skip_to
     assert (state.position, state.error) == (skip_to, None)
@@ -247,7 +254,7 @@ def test_a_batch_that_cannot_be_decoded_is_skipped_behind_its_end() -> None:
     answer(fetch, start(fetch), batch(0, 5) + batch(5, 5))
     state = state_of(fetch)
     plan = start(fetch)
-    fetch.damaged(state, CorruptBatch("bad"), state.ready[0].header)
+    fetch.damaged(state, CorruptBatch("bad"), parse_header(state.ready[0]))
     assert fetch.buffered == 0 and fetch.next_ready() is state
     assert answer(fetch, plan, batch(10, 1)) == [False]
     assert fetch.skip(state) == 5
@@ -327,16 +334,16 @@ def test_what_is_handed_out_has_no_gaps_for_any_history(history: list[tuple[str,
             first = offset - offset % 3  # batches of 3; some answers start before the offset
             answer(fetch, plan, b"".join(batch(first + 3 * i, 3) for i in range(number)))
         elif kind == "take" and state.ready:
-            received = fetch.take(state)
-            assert received.header.base_offset <= expected < received.header.next_offset
-            expected = state.position = received.header.next_offset
+            header = take(fetch, state)
+            assert header.base_offset <= expected < header.next_offset
+            expected = state.position = header.next_offset
         elif kind == "seek":
             fetch.move(state, number)
             expected = number
         elif kind == "read again":
             fetch.read_again(state)
         assert state.error is None
-        assert fetch.buffered == state.buffered == sum(r.header.size for r in state.ready)
+        assert fetch.buffered == state.buffered == sum(map(len, state.ready))
         assert state.in_flight == sum(p.tickets[0].generation == state.generation for p in plans) <= 1
 
 
@@ -347,12 +354,21 @@ def test_partitions_at_their_end_do_not_take_the_last_request_from_one_with_a_ba
     fetch = machine(*tps, max_partition_fetch_bytes=1024)
     answer(fetch, start(fetch), *[batch(0, 99)] * 3, batch(0, 50, size=100))  # all buffers are full; 99 is the end
     for tp in ending[:2]:
-        fetch.take(state_of(fetch, tp))
+        take(fetch, state_of(fetch, tp))
         start(fetch)
-    fetch.take(state_of(fetch, ending[2]))
+    take(fetch, state_of(fetch, ending[2]))
     assert fetch.wanted(0.0, leader) == {}
     if paused:
         state_of(fetch, busy).paused = True
     else:
-        fetch.take(state_of(fetch, busy))
+        take(fetch, state_of(fetch, busy))
     assert [asked.partition for asked in start(fetch).request.partitions] == ([2] if paused else [2, 3])
+
+
+@pytest.mark.parametrize("setting", ["prefetch_bytes", "max_partition_fetch_bytes"])
+def test_a_run_counts_as_buffered_until_its_memory_is_freed(setting: str) -> None:
+    fetch = machine(**{setting: 1024})
+    size = len(batch(0, 1, 600))
+    answer(fetch, start(fetch), batch(0, 1, 600) + batch(1, 1, 600))
+    assert not fetch.take(state_of(fetch), size) and fetch.buffered == 2 * size
+    assert fetch.take(state_of(fetch), size) and fetch.buffered == 0

@@ -1,0 +1,74 @@
+"""Iterates over decoded records without updating positions and group offsets for each one.
+
+Whatever reads or changes those first calls `PartitionState.settle`, which stops the cursor and applies its progress.
+The consumer then makes all its checks for the next record and opens another cursor. The cursor itself checks only what
+can change without the event loop: the time, and the view that the heartbeat thread publishes (O3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from operator import length_hint
+from typing import TYPE_CHECKING, Protocol
+
+from flyq.client.records import ConsumerRecord
+from flyq.host import accelerator
+from flyq.host.clock import boot_time
+
+_REPORT_SECONDS = 0.001
+"""The resolution of `max_poll_interval_ms`."""
+
+
+class Member(Protocol):
+    """The part of a group membership that a cursor uses."""
+
+    @property
+    def view(self) -> object: ...
+
+    def is_busy(self, since: float) -> None: ...
+
+
+class PythonCursor:
+    """Yields `records[at:]`, while `member`, if any, still has this `view` and the time is before `until`."""
+
+    __slots__ = ("_end", "_member", "_pending", "_until", "_view")
+
+    def __init__(
+        self,
+        records: Sequence[ConsumerRecord],
+        at: int,
+        member: Member | None = None,
+        view: object = None,
+        until: float = 0.0,
+    ) -> None:
+        self._pending = iter(records[at:])
+        self._end = len(records)
+        self._member = member
+        self._view = view
+        self._until = until
+
+    def __iter__(self) -> Iterator[ConsumerRecord]:
+        return self._pending if self._member is None else self._while_member(self._member)
+
+    def _while_member(self, member: Member) -> Iterator[ConsumerRecord]:
+        view = self._view
+        while length_hint(self._pending):
+            member.is_busy(now := boot_time())
+            deadline = min(now + _REPORT_SECONDS, self._until)
+            if boot_time() >= self._until or member.view is not view:
+                return
+            for record in self._pending:
+                yield record
+                if boot_time() >= deadline or member.view is not view:
+                    break
+
+    def stop(self) -> int:
+        """End the iteration, from any thread. Return the index of the first record that was not yielded."""
+        self._end -= len(list(self._pending))  # draining a list iterator is atomic under the GIL
+        return self._end
+
+
+if TYPE_CHECKING or not accelerator.ENABLED:
+    Cursor = PythonCursor
+else:
+    from flyq.client.consumer._cursor import Cursor as Cursor

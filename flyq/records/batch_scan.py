@@ -1,0 +1,42 @@
+"""Finds runs of consecutive batches in a buffer. Callers diagnose the batch at which a run ends."""
+
+from __future__ import annotations
+
+import struct
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.host import accelerator
+from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.records.header import CRC_FROM, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
+
+MAX_OFFSET = 2**63 - 1
+
+_unpack = struct.Struct(">qiibI2xi30xi").unpack_from
+
+
+def python_scan_run(data: memoryview, offset: int, limit: int, epoch: int, check_crc: bool) -> tuple[int, int]:
+    """Return the size and the next offset of the run at the start of `data`.
+
+    A run consists of whole batches with valid headers and leader epoch `epoch`. It starts at `offset`, has no gaps, and
+    its offsets are below `limit`. It may be empty.
+    """
+    at, end = 0, len(data)
+    while end - at >= HEADER_SIZE:
+        base, length, leader_epoch, magic, crc, delta, count = _unpack(data, at)
+        size = length + PREFIX_SIZE
+        if base != offset or base < 0 or delta < 0 or count < 0 or base + delta >= limit or leader_epoch != epoch:
+            break
+        if not HEADER_SIZE <= size <= MAX_BATCH_BYTES or size > end - at or (magic != MAGIC and magic != MAGIC_KAFKA):
+            break
+        if check_crc and crc32c(data[at + CRC_FROM : at + size]) != crc:
+            break
+        at += size
+        offset += delta + 1
+    return at, offset
+
+
+if accelerator.ENABLED:
+    from flyq.records._decode import scan_run as scan_run
+else:
+    scan_run = python_scan_run
