@@ -116,6 +116,11 @@ CLUSTER = Dashboard(
             text="Age of the next record to read",
             bad=300,
         ),
+        Panel(
+            "Reassignments",
+            {"running": "max(flyq_partitions_reassigning{@})", "stuck": "sum(flyq_reassignments_stuck{@})"},
+        ),
+        Panel("Left to copy", {"{{instance}}": "flyq_reassignment_remaining_bytes{@}"}, BYTES, text="By leader"),
         table(
             "Health problems by broker",
             "max by (instance, code) (flyq_health_problems{@}) > 0",

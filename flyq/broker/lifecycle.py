@@ -239,6 +239,7 @@ class BrokerCore:
             compactor=partitions.compactor,
             health=lambda: [reason.text for reason in not_healthy(self.facts())],
             follower_lag=partitions.directory.follower_lag,
+            copies=partitions.directory.copies,
             when_flushed=partitions.driver.flushes.add if partitions.driver is not None else None,
             isolation=self._security.isolation,
         )

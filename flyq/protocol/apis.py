@@ -17,6 +17,7 @@ from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
+from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
 
 
@@ -88,6 +89,8 @@ ALTER_ACLS = _register(45, "alter_acls", s.AlterAclsRequest, s.AlterAclsResponse
 CHECK_ACCESS = _register(46, "check_access", s.CheckAccessRequest, s.CheckAccessResponse)
 DESCRIBE_QUOTAS = _register(47, "describe_quotas", s.DescribeQuotasRequest, s.DescribeQuotasResponse)
 ALTER_QUOTA = _register(48, "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResponse)
+ALTER_REASSIGNMENTS = _register(50, "alter_reassignments", r.AlterReassignmentsRequest, r.AlterReassignmentsResponse)
+LIST_REASSIGNMENTS = _register(51, "list_reassignments", r.ListReassignmentsRequest, r.ListReassignmentsResponse)
 ALTER_BROKER = _register(55, "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse)
 
 NEEDED = 30

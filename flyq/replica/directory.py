@@ -52,6 +52,11 @@ class PartitionDirectory:
         partition = self.online.get(partition_id)
         return partition.follower_lag() if partition is not None else {}
 
+    def copies(self, partition_id: PartitionId) -> dict[int, str]:
+        """See `Partition.copies`."""
+        partition = self.online.get(partition_id)
+        return partition.copies() if partition is not None else {}
+
     def led_starts(self) -> dict[tuple[str, int], int]:
         """First offsets of what is led here, by topic and number."""
         return {(p.topic, p.id.partition): p.log_start_offset for p in self.online.values() if p.leads}

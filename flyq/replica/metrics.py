@@ -20,7 +20,7 @@ class IsrChanges:
         """Metadata has changed."""
         for _, before, after in changes:
             if after.leader == self._me and after.isr != before.isr:
-                self.shrinks += len(set(before.isr) - set(after.isr))
+                self.shrinks += len(set(before.isr).intersection(after.replicas) - set(after.isr))
                 self.expands += len(set(after.isr) - set(before.isr))
 
 

@@ -91,6 +91,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "above 0 for 1 minute"),
         Metric("flyq_partitions_under_min_isr", GAUGE, "Partitions below `min.insync.replicas`, which reject acks=all",
                (), "above 0 for 30 s"),
+        Metric("flyq_partitions_reassigning", GAUGE, "Partitions whose replicas are being reassigned"),
     ),
     "This broker": (
         Metric("flyq_build_info", GAUGE, "Always 1", ("version",), "mixed versions outside an upgrade"),
@@ -156,6 +157,10 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "growing"),
         Metric("flyq_follower_lag_seconds", GAUGE, "Time since a follower was caught up; reported by the leader",
                _FOLLOWER, "above 10"),
+        Metric("flyq_reassignment_remaining_bytes", GAUGE,
+               "Estimated bytes that new replicas have yet to copy; reported by the leader"),
+        Metric("flyq_reassignments_stuck", GAUGE, "Reassignments that make no progress; reported by the leader", (),
+               "above 0 for 10 minutes"),
     ),
     "Consumer groups": (
         Metric("flyq_consumer_group_lag", GAUGE, "Consumer group lag in records; reported by the partition leader",

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
 from flyq.broker.services.context import BrokerContext
+from flyq.broker.services.partition_health import reassignment_problems
 from flyq.model.errors import (
     BrokerBusy,
     FlyqError,
@@ -89,13 +90,18 @@ class BrokerCollector:
     def _cluster(self) -> Iterator[Snapshot | None]:
         image, me = self._context.image(), self._context.broker_id
         self._context.metrics.keep_topics(image.topics_by_name)
-        leaderless = under_replicated = under_min_isr = led = 0
+        leaderless = under_replicated = under_min_isr = led = reassigning = stuck = 0
         for topic in list(image.topics_by_id.values()):
             for partition in topic.partitions:
                 leaderless += partition.leader is None
                 led += partition.leader == me
                 under_replicated += partition.under_replicated
                 under_min_isr += len(partition.isr) < image.min_insync(partition)
+                if partition.reassignment is not None:
+                    reassigning += 1
+                    if partition.leader == me:
+                        copies = self._partitions.directory.copies(partition.id)
+                        stuck += bool(reassignment_problems(image, partition, copies))
             yield None
         yield one("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
         yield one("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
@@ -104,6 +110,8 @@ class BrokerCollector:
         yield one("flyq_partitions_leaderless", leaderless)
         yield one("flyq_partitions_under_replicated", under_replicated)
         yield one("flyq_partitions_under_min_isr", under_min_isr)
+        yield one("flyq_partitions_reassigning", reassigning)
+        yield one("flyq_reassignments_stuck", stuck)
         yield one("flyq_partitions_led", led)
 
     def _consensus(self) -> Iterator[Snapshot]:

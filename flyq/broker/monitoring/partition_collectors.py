@@ -122,18 +122,26 @@ class PartitionCollector:
 
     def _followers(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:
         records, seconds = (Series(name, self._by_topic) for name in _FOLLOWERS)
+        remaining = 0
         for partition in served:
             behind = partition.follower_lag()
             if not behind:
                 continue
             labels, all_of_it = _labels(partition), partition.log_end_offset - partition.log_start_offset
+            copies = partition.copies()
             for follower, (_, lag, ago) in behind.items():
+                if follower in copies:  # expected to be far behind, so it must not trigger lag alerts
+                    remaining += partition.log.size_bytes * (lag if lag >= 0 else all_of_it) // max(all_of_it, 1)
+                    continue
                 key = (*labels, str(follower))
                 records.add(key, lag if lag >= 0 else all_of_it)
                 seconds.add(key, ago)
             yield None
         yield records.snapshot()
         yield seconds.snapshot()
+        to_copy = Series("flyq_reassignment_remaining_bytes")
+        to_copy.add((), remaining)
+        yield to_copy.snapshot()
 
     def _secondary(self) -> Iterator[Snapshot | None]:
         series = [Series(name, self._by_topic) for name in (*_INDEXES, "flyq_index_unreadable_records")]

@@ -141,14 +141,17 @@ def _of_leaders(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
 
 def _of_replicas(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
     """By broker: one that goes away leaves the in-sync sets of all its partitions."""
-    changes: dict[tuple[int, bool], list[Placed]] = {}
+    changes: dict[tuple[int, str], list[Placed]] = {}
     for topic, old, new in moves:
         for broker in {*old.isr} ^ {*new.isr}:
-            changes.setdefault((broker, broker in new.isr), []).append(Placed(topic, new))
-    for (broker, back), where in sorted(changes.items(), key=lambda item: item[0]):
+            if broker in new.isr:
+                what = "has a new replica in sync" if broker in old.adding else "is in sync again"
+            else:
+                what = "is not in sync" if broker in new.replicas else "no longer has a replica"
+            changes.setdefault((broker, what), []).append(Placed(topic, new))
+    for (broker, what), where in sorted(changes.items(), key=lambda item: item[0]):
         names = _some([f"{topic.name}-{partition.partition}" for topic, partition in where])
-        text = f"broker {broker} is in sync again" if back else f"broker {broker} is not in sync"
-        yield REPLICAS, f"{text}: {names}", _only({placed.topic.name for placed in where})
+        yield REPLICAS, f"broker {broker} {what}: {names}", _only({placed.topic.name for placed in where})
 
 
 def _broker(number: int | None) -> str:

@@ -41,6 +41,12 @@ TOKENS = AuditPolicy(
 ACLS = AuditPolicy(lambda message, image: _rules(message))
 QUOTA = AuditPolicy(lambda message, image: [message.subject, *_settings(message.set_limits, message.remove_limits)])
 BROKER = AuditPolicy(lambda message, image: [f"{message.action} broker {message.broker_id}"])
+REASSIGNMENTS = AuditPolicy(
+    lambda message, image: [
+        _partition(ref, image) + (" cancelled" if ref.replicas is None else f" to {ref.replicas}")
+        for ref in message.partitions
+    ]
+)
 RECOVERY = AuditPolicy(
     lambda message, image: [
         f"{_partition(message, image)} from broker {message.broker_id}: {message.reason or 'no reason given'}"

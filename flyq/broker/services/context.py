@@ -209,6 +209,7 @@ class LogContext(BrokerContext):
     health: Callable[[], list[str]] = list
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
+    copies: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
     """Empty for partitions that this broker does not lead."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
     """See `FlushWatch.add`."""

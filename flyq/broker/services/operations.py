@@ -11,6 +11,7 @@ from flyq.broker.services.admin import cluster, compaction, indexes, logs, parti
 from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.brokers import AlterBrokerHandler
 from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
@@ -32,6 +33,7 @@ from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
+from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
 from flyq.model.request import ServiceHandler
 from flyq.model.security import Operation
@@ -182,6 +184,16 @@ _DECLARED = (
         "recover_partition", c.RecoverPartitionRequest, c.RecoverPartitionResponse,
         lambda d: partitions.RecoverPartitionHandler(d.new_controller()),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.RECOVERY,
+    ),
+    ServiceOperation(
+        "alter_reassignments", r.AlterReassignmentsRequest, r.AlterReassignmentsResponse,
+        lambda d: ReassignmentHandlers(d.cluster).alter,
+        acl.on_cluster(Operation.ALTER), quotas.RATES, audit.REASSIGNMENTS,
+    ),
+    ServiceOperation(
+        "list_reassignments", r.ListReassignmentsRequest, r.ListReassignmentsResponse,
+        lambda d: ReassignmentHandlers(d.cluster).describe,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "describe_configs", c.DescribeConfigsRequest, c.DescribeConfigsResponse,

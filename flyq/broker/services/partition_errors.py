@@ -32,7 +32,7 @@ def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqErro
     if state is None:
         return error
     if not isinstance(error, NotLeader):
-        return _mended(state, error)
+        return _mended(state, context.broker_id, error)
     details: dict[str, Any] = {"leader": state.leader, "leader_epoch": state.leader_epoch}
     message = error.message
     if state.leader is None:
@@ -45,10 +45,10 @@ def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqErro
     return NotLeader(message, error.details | details)
 
 
-def _mended(state: PartitionState, error: CorruptLog | StorageFailed) -> FlyqError:
+def _mended(state: PartitionState, broker_id: int, error: CorruptLog | StorageFailed) -> FlyqError:
     """S5: a damaged copy is dropped and fetched again; S3: a broker whose disk fails stops. Then another replica leads,
     unless this was the only copy."""
-    if len(state.replicas) == 1:
+    if state.is_sole_replica(broker_id):
         return error
     what = "replica is corrupt and is being replaced" if isinstance(error, CorruptLog) else "disk has failed"
     return PartitionOffline(f"this broker's {what}; another broker will become leader: {error.message}", error.details)

@@ -1,7 +1,7 @@
 """Diagnose a partition from metadata and its followers' progress. No I/O.
 
 In decreasing severity: `offline` (the leader cannot serve it), `leaderless`, `under-min-isr` (acks=all fails),
-`under-replicated`, `follower-lag` (an in-sync replica is falling behind).
+`under-replicated`, `follower-lag` (an in-sync replica is falling behind), `reassignment-stuck`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.leaderless import state_of, unfenced, why_leaderless
-from flyq.model.reasons import FOLLOWER_LAG, LEADERLESS, OFFLINE, UNDER_MIN_ISR, UNDER_REPLICATED
+from flyq.model.reasons import FOLLOWER_LAG, LEADERLESS, OFFLINE, REASSIGNMENT_STUCK, UNDER_MIN_ISR, UNDER_REPLICATED
 
 LAG_SECONDS = 2.5
 """Half of replica.lag.time.max (L7): a follower in sync that is behind for that long will soon not be."""
@@ -52,12 +52,12 @@ def partition_problems(
     found = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
     if state.leader is None:
         return [*found, Problem(LEADERLESS, why_leaderless(image, state))]
-    missing = [replica for replica in state.replicas if replica not in state.isr]
+    missing = [replica for replica in state.original if replica not in state.isr]
     why = "; ".join(_why_not_in_sync(image, replica, known.get(replica)) for replica in missing)
     if len(state.isr) < min_insync:
         needed = f"{len(state.isr)} of the {min_insync} replicas that acks=all needs are in sync"
         found.append(Problem(UNDER_MIN_ISR, f"{needed}: {why}"))
-    elif missing:
+    elif state.under_replicated:
         found.append(Problem(UNDER_REPLICATED, why))
     for replica in state.isr:
         progress = known.get(replica)
@@ -65,6 +65,18 @@ def partition_problems(
             behind = f"{_records(progress.lag_records)} behind, for {progress.caught_up_seconds:.1f} s"
             found.append(Problem(FOLLOWER_LAG, f"broker {replica} is in the ISR but {behind}"))
     return found
+
+
+def reassignment_problems(image: MetadataImage, state: PartitionState, copies: Mapping[int, str]) -> list[Problem]:
+    """Return why a reassignment cannot complete. `copies` is the leader's diagnosis of each new replica."""
+    awaited = set(state.adding) - set(state.isr) or set(state.target) - set(state.isr)
+    reasons = []
+    for broker in sorted(awaited):
+        if not unfenced(image, (broker,)):
+            reasons.append(state_of(image, broker))
+        elif copies.get(broker):
+            reasons.append(f"broker {broker} is not catching up: {copies[broker]}")
+    return [Problem(REASSIGNMENT_STUCK, f"its reassignment is stuck: {'; '.join(reasons)}")] if reasons else []
 
 
 def _why_not_in_sync(image: MetadataImage, replica: int, progress: FollowerProgress | None) -> str:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.raft import node_rows
+from flyq.cli.admin.reassign import rebalance
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
 from flyq.cli.common.output import TABLE, Column, emit, note
@@ -27,6 +28,9 @@ if TYPE_CHECKING:
 @click.group(epilog=EXIT_CODES)
 def cluster() -> None:
     """Create, describe and check a cluster."""
+
+
+cluster.add_command(rebalance)
 
 
 @cluster.command("describe", epilog=EXIT_CODES)
@@ -92,6 +96,8 @@ async def _reasons(target: Target) -> list[tuple[str, str, str]]:
         told, nodes, states = await asyncio.gather(
             broker_reasons(client), client.admin.describe_raft(), client.admin.describe_partitions(unhealthy_only=True)
         )
+    if described.reassigning:
+        note(f"{described.reassigning} partition(s) are being reassigned")
     found: list[tuple[str, str, str]] = []
     if described.controller is None:
         why = "no controller is elected: metadata changes and leader elections are unavailable"

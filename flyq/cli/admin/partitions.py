@@ -9,6 +9,7 @@ import click
 
 from flyq.cli.admin.index_rows import SECONDARY_COLUMNS, in_order, index_row, secondary_rows
 from flyq.cli.admin.previews import describe_time, preview_deletion
+from flyq.cli.admin.reassign import list_reassignments, reassign
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     confirm,
@@ -42,7 +43,11 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def partitions() -> None:
-    """Inspect partitions, elect leaders and delete records."""
+    """Inspect and move partitions, elect leaders and delete records."""
+
+
+partitions.add_command(reassign)
+partitions.add_command(list_reassignments)
 
 
 # -- list -------------------------------------------------------------------------------------------------
@@ -91,7 +96,7 @@ def _row(state: PartitionDescription) -> dict[str, Any]:
         "elr": state.elr,
         "lag_records": max((f.lag_records for f in state.followers if f.lag_records >= 0), default=None),
         "unavailable": state.leader is None,
-        "under_replicated": len(state.isr) < len(state.replicas),
+        "under_replicated": state.under_replicated,
         "under_min_isr": len(state.isr) < state.min_insync,
         "problems": [{"kind": problem.kind, "reason": problem.reason} for problem in state.problems],
     }

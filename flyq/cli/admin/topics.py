@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention
+from flyq.cli.admin.reassign import move_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     confirm,
@@ -77,7 +78,7 @@ def _topic_row(topic: TopicInfo) -> dict[str, Any]:
         "topic_id": topic.topic_id,
         "internal": is_internal(topic.name),
         "partitions": len(topic.partitions),
-        "replication_factor": max((len(part.replicas) for part in topic.partitions), default=0),
+        "replication_factor": max((len(part.replicas) - len(part.adding) for part in topic.partitions), default=0),
         "leaderless": sum(part.leader is None for part in topic.partitions),
     }
 
@@ -202,6 +203,8 @@ def create(
 @config_option
 @click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
 @click.option("-p", "--partitions", type=click.IntRange(1), help="Increase the partition count to this total.")
+@click.option("--replication-factor", type=click.IntRange(1), help="Add or remove replicas of every partition.")
+@move_options
 @regex_option
 @dry_run_option
 @yes_option
@@ -213,17 +216,27 @@ def alter(
     configs: tuple[str, ...],
     removed: tuple[str, ...],
     partitions: int | None,
+    replication_factor: int | None,
+    throttle: int | None,
+    wait: bool,
     regex: bool,
     dry_run: bool,
     yes: bool,
     form: str,
 ) -> int:
-    """Change topic configuration or add partitions."""
+    """Change topic configuration or replication factor, or add partitions."""
+    if replication_factor is not None:
+        if configs or removed or partitions is not None:
+            raise UsageError("--replication-factor cannot be combined with -c, --remove or -p; run them separately")
+        options = {"throttle": throttle, "dry_run": dry_run, "yes": yes, "wait": wait, "form": form}
+        return run_async(_set_replication_factor(target, names, regex, replication_factor, options)).finish(form)
+    if throttle is not None or wait:
+        raise UsageError("--throttle and --wait need --replication-factor")
     values = parse_topic_configs(configs)
     show_retention(values)
     spec = {"set": values, "remove": list(removed), "num_partitions": partitions or 0}
     if not configs and not removed and partitions is None:
-        raise UsageError("no changes specified; pass -c KEY=VALUE, --remove KEY or -p N")
+        raise UsageError("no changes specified; pass -c KEY=VALUE, --remove KEY, -p N or --replication-factor N")
     if partitions is not None and not dry_run:
         confirm("Adding partitions changes key routing. Add partitions?", yes=yes)
 
@@ -240,6 +253,20 @@ def alter(
     for outcome in run_async(work()).values():
         results.add(outcome.name, "would be changed" if dry_run else "changed", outcome.error)
     return results.finish(form)
+
+
+async def _set_replication_factor(
+    target: Target, names: Sequence[str], regex: bool, factor: int, options: dict[str, Any]
+) -> Results:
+    async with target.connect() as client:
+        wanted = await select_topics(client, names, regex=regex, changing=True)
+        plan = await client.admin.plan_reassignments(wanted, replication_factor=factor)
+        await run_plan(client.admin, plan, **options)
+    done = "would be changed" if options["dry_run"] else "changed" if options["wait"] else "started"
+    results, planned = Results(), {one.topic for one in plan}
+    for name in wanted:
+        results.add(name, done if name in planned else "unchanged")
+    return results
 
 
 @topics.command(epilog=EXIT_CODES)

@@ -16,13 +16,18 @@ GROUP_LATE_SECONDS = 300
 """So long ago the record was written that a group has to read next; the alert FlyqGroupLate has the same."""
 INDEX_STALE_SECONDS = 600
 """Indexes are built in the background; the alert FlyqIndexStale has the same."""
-_SEVERITY: Mapping[str, str] = {codes.UNDER_REPLICATED: WARNING, codes.FOLLOWER_LAG: WARNING}
+_SEVERITY: Mapping[str, str] = {
+    codes.UNDER_REPLICATED: WARNING,
+    codes.FOLLOWER_LAG: WARNING,
+    codes.REASSIGNMENT_STUCK: WARNING,
+}
 _ADVICE: Mapping[str, str] = {
     codes.OFFLINE: "check the broker's log for corruption or a full disk",
     codes.LEADERLESS: "start the brokers with an eligible replica; flyq admin partitions describe lists them",
     codes.UNDER_MIN_ISR: "start the brokers that are missing: acks=all is refused until then",
     codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
     codes.FOLLOWER_LAG: "check the follower's disk and network: it is about to leave the ISR",
+    codes.REASSIGNMENT_STUCK: "start the broker, or run flyq admin partitions reassign with --throttle or --cancel",
 }
 
 

@@ -156,7 +156,7 @@ def _kafka_topics(look: ClusterSnapshot) -> Told:
     yield f"{one}leader_is_preferred", [(at, int(state.leader in state.replicas[:1])) for at, state in states]
     yield f"{one}replicas", [(at, len(state.replicas)) for at, state in states]
     yield f"{one}in_sync_replica", [(at, len(state.isr)) for at, state in states]
-    yield f"{one}under_replicated_partition", [(at, int(len(s.isr) < len(s.replicas))) for at, s in states]
+    yield f"{one}under_replicated_partition", [(at, int(s.under_replicated)) for at, s in states]
 
 
 def _kafka_groups(look: ClusterSnapshot) -> Told:

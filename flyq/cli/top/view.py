@@ -61,7 +61,7 @@ def partition_row(state: PartitionDescription, rate: Rate | None) -> Row:
         "topic": state.topic,
         "partition": state.partition,
         "leader": state.leader,
-        "replicas": list(state.replicas),
+        "replicas": [broker for broker in state.replicas if broker in state.isr or broker not in state.adding],
         "isr": list(state.isr),
         "records_per_second": None if rate is None else rate.records,
         "bytes_per_second": None if rate is None else rate.bytes,

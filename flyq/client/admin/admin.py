@@ -13,6 +13,7 @@ from flyq.client.admin.compaction import BrokerCompaction, CompactionAdmin, Comp
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.groups import GroupAdmin, GroupDescription, GroupName
 from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, IndexRebuild
+from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
 from flyq.client.cluster.cluster import Cluster
@@ -49,6 +50,7 @@ class Admin:
         self._topics = TopicAdmin(self._executor)
         self._groups = GroupAdmin(self._executor)
         self._cluster = ClusterAdmin(self._executor)
+        self._reassignments = ReassignmentAdmin(self._executor, self._cluster)
         self._compaction = CompactionAdmin(self._executor)
         self._indexes = IndexAdmin(self._executor)
         self._security = SecurityAdmin(self._executor)
@@ -455,6 +457,104 @@ class Admin:
         return await self._cluster.elect_leaders(
             partitions, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
         )
+
+    async def plan_reassignments(
+        self, topics: Iterable[str] | None = None, *, replication_factor: int | None = None, drain: Collection[int] = ()
+    ) -> list[Reassignment]:
+        """Plan rack-aware replica moves without starting them. With neither option, plan a rebalance.
+
+        Args:
+            topics: The topics to change, or None for all.
+            replication_factor: Add or remove replicas until each partition has this many.
+            drain: Move all replicas off these brokers.
+
+        Returns:
+            A plan for `reassign_partitions`. It includes the relevant reassignments that are already running.
+
+        Raises:
+            InvalidReplicationFactor: Too few live brokers can hold the replicas.
+            UnknownBroker: A broker in `drain` is not registered.
+            UnknownTopic: A topic does not exist.
+        """
+        return await self._reassignments.plan(topics, replication_factor, drain)
+
+    async def reassign_partitions(
+        self,
+        targets: Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment],
+        *,
+        throttle: int | None = None,
+        timeout_ms: int = 30_000,
+        validate_only: bool = False,
+    ) -> list[Reassignment]:
+        """Start moving replicas, or change running reassignments. Nothing starts if any target is invalid.
+
+        Args:
+            targets: A plan, or each partition's new brokers with the preferred leader first.
+            throttle: The bytes per second that each broker may send to new replicas. 0 is unlimited; None keeps the
+                throttle of a running reassignment.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The reassignments, without partitions that already have their target replicas.
+
+        Raises:
+            InvalidRequest: A broker is unknown, listed twice, being decommissioned, or needs an upgrade.
+            MetadataConflict: The plan is outdated, or would remove a new replica that is still needed.
+            UnknownPartition: A partition does not exist.
+            UnknownTopic: A topic does not exist.
+        """
+        return await self._reassignments.reassign(targets, throttle, timeout_ms, validate_only)
+
+    async def list_reassignments(self, topics: Iterable[str] | None = None) -> list[Reassignment]:
+        """List the running reassignments.
+
+        Args:
+            topics: The topics, or None for all.
+
+        Returns:
+            The reassignments with their progress, ordered by topic and partition.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+        """
+        return await self._reassignments.running(topics)
+
+    async def cancel_reassignments(
+        self,
+        partitions: Iterable[TopicPartition] | None = None,
+        *,
+        timeout_ms: int = 30_000,
+        validate_only: bool = False,
+    ) -> list[TopicPartition]:
+        """Return partitions that are being reassigned to their original replicas.
+
+        Args:
+            partitions: The partitions, or None for all.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The partitions whose reassignment was cancelled.
+
+        Raises:
+            MetadataConflict: A partition has no leader, or too few of its original replicas are in sync.
+        """
+        return await self._reassignments.cancel(partitions, timeout_ms, validate_only)
+
+    async def wait_for_reassignments(
+        self, partitions: Iterable[TopicPartition] | None = None, *, timeout: float | None = None
+    ) -> None:
+        """Wait until reassignments have completed or were cancelled, even while brokers restart.
+
+        Args:
+            partitions: The partitions, or None for all.
+            timeout: The longest wait in seconds, or None for no limit.
+
+        Raises:
+            RequestTimedOut: The timeout expired. The reassignments continue.
+        """
+        await self._reassignments.wait(partitions, timeout)
 
     async def recover_partition(
         self,

@@ -65,9 +65,9 @@ class Rest:
                 "name": topic.name,
                 "topic_id": topic.topic_id,
                 "partitions": len(topic.partitions),
-                "replicas": max((len(p.replicas) for p in topic.partitions), default=0),
+                "replicas": max((len(p.replicas) - len(p.adding) for p in topic.partitions), default=0),
                 "leaderless": sum(p.leader is None for p in topic.partitions),
-                "under_replicated": sum(len(p.isr) < len(p.replicas) for p in topic.partitions),
+                "under_replicated": sum(len(p.isr) < len(p.replicas) - len(p.adding) for p in topic.partitions),
             }
             for topic in found.topics
         ]

@@ -1,12 +1,13 @@
 // Replica placement and ISR membership.
 import { h } from "./dom.js";
 
-const SAYS = { leads: "leader", synced: "in sync", out: "out of sync", none: "no replica" };
+const SAYS = { leads: "leader", synced: "in sync", copying: "being added", out: "out of sync", none: "no replica" };
 
 export function role(partition, broker) {
   if (partition.leader === broker) return "leads";
   if (!partition.replicas.includes(broker)) return "none";
-  return partition.isr.includes(broker) ? "synced" : "out";
+  if (partition.isr.includes(broker)) return "synced";
+  return partition.adding?.includes(broker) ? "copying" : "out";
 }
 
 /** The brokers of one partition, by their numbers. */
@@ -19,7 +20,7 @@ export const replicas = (partition) => h("span", { class: "replicas" }, [...part
 export function cells(partitions, broker, most = 24) {
   const roles = partitions.map((partition) => role(partition, broker));
   const number = (is) => roles.filter((one) => one === is).length;
-  const words = ["leads", "synced", "out"].filter(number).map((is) => `${number(is)} ${SAYS[is]}`).join(", ") || "no replicas";
+  const words = ["leads", "synced", "copying", "out"].filter(number).map((is) => `${number(is)} ${SAYS[is]}`).join(", ") || "no replicas";
   if (partitions.length > most) return h("span", { class: number("out") ? "state bad" : "" }, words);
   return h("span", { class: "cells", role: "img", "aria-label": words, title: words }, roles.map((is) => h("i", { class: `cell ${is}` })));
 }

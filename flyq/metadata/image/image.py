@@ -246,6 +246,8 @@ class MetadataImage:
 
     def min_insync(self, partition: PartitionState) -> int:
         """The number of in-sync replicas that acks=all needs, at most the number of original replicas (A2)."""
+        if self.groups is not None and partition.topic_id == self.groups.topic_id:
+            return 1  # Raft replicates committed offsets
         configs = self.topics_by_id[partition.topic_id].configs
         return min_insync_of(configs if _MIN_INSYNC in configs else self.configs, len(partition.original))
 

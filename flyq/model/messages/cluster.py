@@ -73,6 +73,7 @@ class DescribeClusterResponse(Message):
     leaderless: int = 0
     under_min_isr: int = 0
     under_replicated: int = 0
+    reassigning: int = 0
 
 
 # -- describe_partitions (13) -----------------------------------------------------------------------------
@@ -101,8 +102,8 @@ class FollowerInfo(Message):
 
 
 class Problem(Message):
-    """What is wrong with a partition. `kind`: `offline`, `leaderless`, `under-min-isr`, `under-replicated` or
-    `follower-lag`."""
+    """What is wrong with a partition. `kind`: `offline`, `leaderless`, `under-min-isr`, `under-replicated`,
+    `follower-lag` or `reassignment-stuck`."""
 
     kind: str
     reason: str
@@ -128,6 +129,14 @@ class PartitionDescription(Message):
     log_end_offset: int = -1
     followers: list[FollowerInfo] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
+    adding: list[int] = field(default_factory=list)
+    removing: list[int] = field(default_factory=list)
+    """Those of `replicas` that a reassignment is adding, and those that it will remove."""
+
+    @property
+    def under_replicated(self) -> bool:
+        """Whether fewer replicas are in sync than the replication factor, which excludes new replicas."""
+        return len(self.isr) < len(self.replicas) - len(self.adding)
 
 
 class DescribePartitionsResponse(Message):

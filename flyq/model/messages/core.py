@@ -134,6 +134,8 @@ class PartitionInfo(Message):
     replicas: list[int]
     isr: list[int]
     why: str = ""
+    adding: list[int] = field(default_factory=list)
+    """Those of `replicas` that a reassignment is adding."""
 
 
 class TopicInfo(Result):

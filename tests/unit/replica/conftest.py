@@ -104,7 +104,9 @@ class Bench:
         before = partition.replica.state
         after = msgspec.structs.replace(before, leader_epoch=leader_epoch, partition_epoch=before.partition_epoch + 1)
         topic = TopicState(partition.topic, before.topic_id, {}, (after,))
-        self.driver.apply(self.image, Delta((), (), (Moved(topic, before, after),), (), ()))
+        self.driver.apply(
+            self.image.with_topic(self.image.index, topic), Delta((), (), (Moved(topic, before, after),), (), ())
+        )
 
 
 @pytest.fixture

@@ -35,6 +35,7 @@ class _Counts(NamedTuple):
     leaderless: int
     under_min_isr: int
     under_replicated: int
+    reassigning: int
 
 
 class DescribeClusterHandler:
@@ -63,6 +64,7 @@ class DescribeClusterHandler:
                 leaderless=counts.leaderless,
                 under_min_isr=counts.under_min_isr,
                 under_replicated=counts.under_replicated,
+                reassigning=counts.reassigning,
             )
         )
 
@@ -80,7 +82,7 @@ def _count(image: MetadataImage) -> _Counts:
     leads: Counter[int] = Counter()
     replicas: Counter[int] = Counter()
     in_sync: Counter[int] = Counter()
-    leaderless = under_min_isr = under_replicated = 0
+    leaderless = under_min_isr = under_replicated = reassigning = 0
     for topic in image.topics_by_id.values():
         for state in topic.partitions:
             replicas.update(state.replicas)
@@ -91,7 +93,8 @@ def _count(image: MetadataImage) -> _Counts:
                 leads[state.leader] += 1
             under_min_isr += len(state.isr) < image.min_insync(state)
             under_replicated += state.under_replicated
-    return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated)
+            reassigning += state.reassignment is not None
+    return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated, reassigning)
 
 
 def _describe(at: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...]) -> BrokerDescription:

@@ -9,7 +9,7 @@ from typing import cast
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
-from flyq.broker.services.partition_health import FollowerProgress, Lags, partition_problems
+from flyq.broker.services.partition_health import FollowerProgress, Lags, partition_problems, reassignment_problems
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.messages.cluster import (
@@ -45,7 +45,7 @@ class DescribePartitionsHandler:
         image = self._context.image()
         found: list[PartitionDescription] = []
         page: Position | None = None
-        for looked_at, (topic, state) in enumerate(_select(image, message), start=1):
+        for looked_at, (topic, state) in enumerate(select_partitions(image, message.topics, message.after), start=1):
             if not message.led_only or state.leader == self._context.broker_id:
                 description = self._describe(image, topic, state, message.unhealthy_only)
                 if description is not None:
@@ -73,6 +73,8 @@ class DescribePartitionsHandler:
                 offline = reason.message if reason is not None else ""
         min_insync = image.min_insync(state)
         problems = partition_problems(image, state, min_insync, lags, offline=offline)
+        if state.reassignment is not None:
+            problems += reassignment_problems(image, state, context.copies(state.id))
         if unhealthy_only and not problems:
             return None
         return PartitionDescription(
@@ -92,6 +94,8 @@ class DescribePartitionsHandler:
             log_end_offset=end,
             followers=[_follower(image, state, b, lags) for b in state.replicas if b != state.leader],
             problems=[Problem(kind, reason[:_REASON_CHARACTERS]) for kind, reason in problems],
+            adding=list(state.adding),
+            removing=list(state.removing),
         )
 
 
@@ -104,10 +108,12 @@ def _follower(image: MetadataImage, state: PartitionState, broker: int, lags: La
     return info
 
 
-def _select(image: MetadataImage, message: DescribePartitionsRequest) -> Iterator[tuple[TopicState, PartitionState]]:
+def select_partitions(
+    image: MetadataImage, topics: list[str] | None, after: Position | None
+) -> Iterator[tuple[TopicState, PartitionState]]:
     """Behind `after`. A topic that goes away between two pages costs nothing: its name keeps its place."""
-    names = list(image.topics) if message.topics is None else sorted(set(message.topics))
-    name, number = _position(message.after)
+    names = list(image.topics) if topics is None else sorted(set(topics))
+    name, number = _position(after)
     for at in range(max(0, bisect_right(names, name) - 1), len(names)):
         topic = known_topic(image, names[at])
         for state in topic.partitions[number + 1 if topic.name == name else 0 :]:

@@ -43,6 +43,7 @@ export default async function overview(page) {
     },
     "/v1/cluster": (cluster) => put(size, [
       many(cluster.brokers.length, "broker"), many(cluster.topics, "topic"), many(cluster.partitions, "partition"),
+      ...(cluster.reassigning ? [`${count(cluster.reassigning)} being reassigned`] : []),
       cluster.controller === null ? "no controller" : `broker ${cluster.controller} is the controller`,
     ].join(" · ")),
     "/v1/history?last=10": (answer) => { history.add(answer); draw(); },

@@ -28,6 +28,7 @@ from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
+from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult
 from flyq.model.security import NO_SECURITY, Acl, Operation, ResourceKind, SecurityView, resource_name
@@ -83,6 +84,8 @@ CASES: dict[Api, Case] = {
     apis.INIT_PRODUCER_ID: Case(p.InitProducerIdRequest(), (WRITE,)),
     apis.DESCRIBE_CLUSTER: Case(c.DescribeClusterRequest(), on_cluster(OP.DESCRIBE)),
     apis.DESCRIBE_PARTITIONS: Case(c.DescribePartitionsRequest(["orders"]), (SEE,)),
+    apis.ALTER_REASSIGNMENTS: Case(r.AlterReassignmentsRequest([r.ReplicaTarget(ORDERS, 0)]), on_cluster(OP.ALTER)),
+    apis.LIST_REASSIGNMENTS: Case(r.ListReassignmentsRequest(), on_cluster(OP.DESCRIBE)),
     apis.ELECT_LEADERS: Case(c.ElectLeadersRequest([c.Election(ORDERS, 0)]), on_cluster(OP.CLUSTER_ACTION)),
     apis.RECOVER_PARTITION: Case(c.RecoverPartitionRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
     apis.DESCRIBE_CONFIGS: Case(c.DescribeConfigsRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),

@@ -1,0 +1,62 @@
+"""Starts, cancels and lists partition reassignments."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from flyq.broker.services.admin.partitions import PAGE_LOOKED_AT, select_partitions
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
+from flyq.model.errors import InternalTopic
+from flyq.model.feature_levels import REASSIGNMENT_LEVEL
+from flyq.model.messages import reassignment as r
+from flyq.model.request import Reply, ServiceRequest
+
+
+class ReassignmentHandlers:
+    """Both handlers first catch up with the controller, so a client sees its own changes through any broker."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._proposer = Proposer(context)
+
+    async def alter(self, request: ServiceRequest) -> Reply:
+        """Apply all entries, or raise the first error."""
+        message = cast(r.AlterReassignmentsRequest, request.message)
+        deadline = await self._refresh(message.timeout_ms)
+        image = self._context.image()
+        if image.groups is not None and any(p.topic_id == image.groups.topic_id for p in message.partitions):
+            raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is on every broker and cannot be reassigned")
+        targets = [PartitionTarget(p.topic_id, p.partition, p.replicas, p.expected) for p in message.partitions]
+        command = ReassignPartitions(targets, message.throttle, self._context.wall_ms())
+        # Raising the level prevents a downgrade, so only a request that changes something does it.
+        result = self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
+        if any(result["changed"]) and not message.validate_only:
+            await self._proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
+            result = await self._proposer.propose(command, deadline=deadline)
+        return Reply(r.AlterReassignmentsResponse(result["changed"]))
+
+    async def describe(self, request: ServiceRequest) -> Reply:
+        """Return one page, ordered by topic name and partition."""
+        message = cast(r.ListReassignmentsRequest, request.message)
+        await self._refresh(message.timeout_ms)
+        response = r.ListReassignmentsResponse([])
+        selected = select_partitions(self._context.image(), message.topics, message.after)
+        for count, (topic, state) in enumerate(selected, start=1):
+            if state.reassignment is not None or message.all_partitions:
+                found = r.Assignment(topic.name, *state.id, list(state.original), list(state.target), list(state.isr))
+                if state.reassignment is not None:
+                    found.throttle, found.started_ms = state.reassignment.throttle, state.reassignment.started_ms
+                response.partitions.append(found)
+            if count >= PAGE_LOOKED_AT:
+                response.next_page = [topic.name, state.partition]
+                break
+        return Reply(response)
+
+    async def _refresh(self, timeout_ms: int) -> float:
+        deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
+        await self._proposer.refresh(deadline)
+        return deadline

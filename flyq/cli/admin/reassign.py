@@ -1,0 +1,281 @@
+"""Commands that move replicas: `partitions reassign`, `partitions list-reassignments` and `cluster rebalance`."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.options import (
+    confirm,
+    dry_run_option,
+    format_option,
+    numbers_option,
+    parse_numbers,
+    regex_option,
+    target_options,
+    topics_argument,
+    yes_option,
+)
+from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note, number_list
+from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import find_partitions, select_topics
+from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, UsageError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import KIB
+from flyq.model.units import format_size, parse_size
+
+if TYPE_CHECKING:
+    from flyq.client.admin.admin import Admin
+    from flyq.client.admin.reassignments import Reassignment
+    from flyq.client.api import Client
+
+_POLL_SECONDS = 0.5
+_COLUMNS = (
+    Column("TOPIC", "topic"),
+    Column("PARTITION", "partition", number=True),
+    Column("FROM", "original", number_list),
+    Column("TO", "target", number_list),
+    Column("TO COPY", "remaining_bytes", format_size, number=True),
+    Column("THROTTLE", "throttle", lambda rate: f"{format_size(rate)}/s" if rate else "-", number=True),
+    Column("PROBLEM", "problem", lambda text: text or "-"),
+)
+
+
+def _parse_throttle(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    try:
+        rate = parse_size(text.removesuffix("/s"))
+    except ConfigError as error:
+        raise UsageError(f"--throttle: {error.message}") from None
+    if rate and rate < KIB:
+        raise UsageError(f"--throttle {text} is below 1 KiB per second; give a rate such as 50MiB, or 0 for no limit")
+    return rate
+
+
+def move_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--throttle` (passed as bytes per second, or None) and `--wait`."""
+    limit = "Limit what each broker sends to new replicas per second, such as 50MiB. 0 removes the limit."
+    function = click.option("--wait", is_flag=True, help="Show progress until the replicas have moved.")(function)
+    return click.option("--throttle", metavar="SIZE", callback=_parse_throttle, help=limit)(function)
+
+
+async def run_plan(
+    admin: Admin, plan: Sequence[Reassignment], *, throttle: int | None, dry_run: bool, yes: bool, wait: bool, form: str
+) -> dict[str, Any]:
+    """Validate, preview, confirm and start a plan, and return its JSON document. Raises `FlyqError`."""
+    plan = await admin.reassign_partitions(plan, throttle=throttle, validate_only=True)
+    if not plan:
+        return _document("unchanged", plan)
+    if form != JSON:
+        emit_table(_rows(plan), _COLUMNS)
+    added = sum(len(set(one.target) - set(one.original)) for one in plan)
+    removed = sum(len(set(one.original) - set(one.target)) for one in plan)
+    size = format_size(sum(one.remaining_bytes or 0 for one in plan))
+    note(f"{added} replica(s) to add, {removed} to delete, about {size} to copy")
+    if fewer := sum(len(one.target) < len(one.original) for one in plan):
+        note(f"flyq: warning: {fewer} partition(s) will have fewer replicas and tolerate fewer failures")
+    if dry_run:
+        return _document("would start", plan)
+    confirm(f"Reassign {len(plan)} partition(s)?", yes=yes)
+    await admin.reassign_partitions(plan, throttle=throttle)
+    if not wait:
+        note("follow the progress with: flyq admin partitions list-reassignments")
+        return _document("started", plan)
+    targets = {one.topic_partition: one.target for one in plan}
+    await wait_with_progress(admin, targets)
+    if missed := await admin.reassign_partitions(targets, validate_only=True):
+        raise MetadataConflict(f"the reassignment of {missed[0].topic_partition} was cancelled or changed")
+    return _document("completed", plan)
+
+
+async def wait_with_progress(admin: Admin, partitions: Iterable[TopicPartition]) -> None:
+    """Wait until these partitions are no longer being reassigned, with a progress bar on a terminal."""
+    from rich import progress
+    from rich.console import Console
+
+    wanted = set(partitions)
+    sizes: dict[TopicPartition, int] = {}
+    warned: set[TopicPartition | None] = set()
+    columns = progress.BarColumn(), progress.DownloadColumn(binary_units=True), progress.TimeRemainingColumn()
+    console, hidden = Console(stderr=True), not sys.stderr.isatty()
+    with progress.Progress("{task.description}", *columns, console=console, transient=True, disable=hidden) as bar:
+        task = bar.add_task("", total=None)
+        while True:
+            problems: dict[TopicPartition | None, str]
+            try:
+                running = {tp: one for one in await admin.list_reassignments() if (tp := one.topic_partition) in wanted}
+            except FlyqError as error:
+                if not error.retriable:
+                    raise
+                problems = {None: f"still waiting: {error.message}"}
+            else:
+                if not running:
+                    return
+                problems = {tp: f"{tp}: {one.problem}" for tp, one in running.items() if one.problem}
+                sizes.update({tp: one.size_bytes for tp, one in running.items() if one.size_bytes is not None})
+                total, left = sum(sizes.values()), sum(one.remaining_bytes or 0 for one in running.values())
+                done = f"{len(wanted) - len(running)} of {len(wanted)} partitions"
+                bar.update(task, description=done, total=total, completed=total - left)
+            for key, problem in problems.items():
+                if key not in warned:
+                    note(f"flyq: warning: {problem}")
+            warned = set(problems)
+            await asyncio.sleep(_POLL_SECONDS)
+
+
+def _rows(reassignments: Iterable[Reassignment]) -> list[dict[str, Any]]:
+    return [msgspec.structs.asdict(one) for one in reassignments]
+
+
+def _document(result: str, reassignments: Iterable[Reassignment]) -> dict[str, Any]:
+    return {"result": result, "reassignments": _rows(reassignments)}
+
+
+def _finish(document: dict[str, Any], form: str) -> None:
+    if form == JSON:
+        emit_json(document)
+    elif count := len(document["reassignments"]):
+        print(f"{count} reassignment(s) {document['result']}")
+    else:
+        print("nothing to change")
+
+
+async def _topics(client: Client, names: Sequence[str], regex: bool) -> list[str] | None:
+    return await select_topics(client, names, regex=regex, changing=True) if names else None
+
+
+async def _cancel(admin: Admin, running: list[Reassignment], dry_run: bool, yes: bool, form: str) -> dict[str, Any]:
+    if not running:
+        return _document("unchanged", running)
+    if form != JSON:
+        emit_table(_rows(running), _COLUMNS)
+    if not dry_run:
+        confirm(f"Cancel {len(running)} reassignment(s) and delete their new replicas?", yes=yes)
+    done = set(await admin.cancel_reassignments([one.topic_partition for one in running], validate_only=dry_run))
+    result = "would be cancelled" if dry_run else "cancelled"
+    return _document(result, [one for one in running if one.topic_partition in done])
+
+
+def _parse_brokers(text: str) -> list[int]:
+    # Part by part, because dropping a repeated id would silently lower the replication factor.
+    return [broker for part in text.split(",") for broker in parse_numbers(part, "--replicas") or ()]
+
+
+@click.command(epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@click.option("--replicas", metavar="BROKER,...", help="The new replicas, with the preferred leader first.")
+@click.option("--drain", metavar="BROKER,...", help="Move all replicas off these brokers.")
+@click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
+@move_options
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def reassign(
+    target: Target,
+    names: tuple[str, ...],
+    numbers: str | None,
+    replicas: str | None,
+    drain: str | None,
+    cancel: bool,
+    throttle: int | None,
+    wait: bool,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> None:
+    """Move replicas to other brokers.
+
+    Partitions stay available. An old replica is deleted only after the new ones are in sync. Without --replicas,
+    --drain or --cancel, --throttle and --wait apply to the reassignments that are running.
+    """
+    chosen, drained = parse_numbers(numbers), parse_numbers(drain, "--drain")
+    brokers = None if replicas is None else _parse_brokers(replicas)
+    actions = sum(map(bool, (brokers, drained, cancel)))
+    if actions > 1 or not (actions or wait or throttle is not None):
+        raise UsageError("pass one of --replicas, --drain and --cancel, or only --throttle or --wait")
+    if (brokers or chosen) and not names:
+        raise UsageError("--replicas and -p need a topic")
+
+    async def work() -> dict[str, Any]:
+        async with target.connect() as client:
+            admin, topics = client.admin, await _topics(client, names, regex)
+            partitions = await find_partitions(client, topics, chosen, regex=False) if topics else []
+            if brokers:
+                plan = await admin.reassign_partitions(dict.fromkeys(partitions, brokers), validate_only=True)
+            elif drained:
+                plan = await admin.plan_reassignments(topics, drain=drained)
+            else:
+                plan = await admin.list_reassignments(topics)
+            plan = [one for one in plan if chosen is None or one.partition in chosen]
+            if cancel:
+                return await _cancel(admin, plan, dry_run, yes, form)
+            if not actions and throttle is None and not dry_run:
+                await wait_with_progress(admin, [one.topic_partition for one in plan])
+                return _document("ended", plan)
+            confirmed = yes or not actions
+            return await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=confirmed, wait=wait, form=form)
+
+    _finish(run_async(work()), form)
+
+
+@click.command("list-reassignments", epilog=EXIT_CODES)
+@topics_argument
+@regex_option
+@format_option
+@target_options
+def list_reassignments(target: Target, names: tuple[str, ...], regex: bool, form: str) -> None:
+    """List running reassignments and their progress."""
+
+    async def work() -> list[Reassignment]:
+        async with target.connect() as client:
+            return await client.admin.list_reassignments(await _topics(client, names, regex))
+
+    rows = _rows(run_async(work()))
+    emit(form, {"reassignments": rows}, rows, _COLUMNS)
+
+
+@click.command(epilog=EXIT_CODES)
+@topics_argument
+@click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
+@move_options
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def rebalance(
+    target: Target,
+    names: tuple[str, ...],
+    cancel: bool,
+    throttle: int | None,
+    wait: bool,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> None:
+    """Spread replicas and leaders evenly over racks and brokers.
+
+    Balances the named topics, or all. Replicas on brokers that are down stay where they are.
+    """
+
+    async def work() -> dict[str, Any]:
+        async with target.connect() as client:
+            admin, topics = client.admin, await _topics(client, names, regex)
+            if cancel:
+                return await _cancel(admin, await admin.list_reassignments(topics), dry_run, yes, form)
+            plan = await admin.plan_reassignments(topics)
+            return await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=yes, wait=wait, form=form)
+
+    _finish(run_async(work()), form)

@@ -1,0 +1,145 @@
+"""Plan replica placement with few moves. Deterministic and without I/O.
+
+Spreading a partition over racks comes first, then equal replica counts per broker, then equal counts per topic.
+A broker without a rack is a rack of its own. Log sizes are not considered.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+from flyq.model.errors import InvalidReplicationFactor
+from flyq.model.ids import TopicPartition
+
+
+class Planner:
+    """Each method updates `replicas`.
+
+    Args:
+        racks: The rack of every broker, or an empty string.
+        available: The brokers that may receive replicas.
+        replicas: The current placement, with the preferred leader first.
+    """
+
+    def __init__(
+        self, racks: Mapping[int, str], available: Collection[int], replicas: Mapping[TopicPartition, Sequence[int]]
+    ) -> None:
+        self.replicas = {tp: list(brokers) for tp, brokers in sorted(replicas.items())}
+        self._racks = racks
+        self._available = sorted(available)
+        self._load = Counter(broker for brokers in replicas.values() for broker in brokers)
+        self._topic_load = Counter((tp.topic, broker) for tp, brokers in replicas.items() for broker in brokers)
+
+    def drain(self, partitions: Iterable[TopicPartition], brokers: Collection[int]) -> None:
+        """Replace the replicas on `brokers`, which must not be available. Raises `InvalidReplicationFactor`."""
+        for tp in partitions:
+            replicas = self.replicas[tp]
+            for old in [broker for broker in replicas if broker in brokers]:
+                staying = [broker for broker in replicas if broker not in brokers]
+                self._replace(tp, old, self._best_addition(tp, staying, len(replicas)))
+
+    def resize(self, tp: TopicPartition, factor: int, isr: Collection[int]) -> None:
+        """Add or drop replicas, dropping those outside `isr` first. Raises `InvalidReplicationFactor`."""
+        replicas = self.replicas[tp]
+
+        def value(broker: int) -> tuple[int, ...]:
+            racks_left = self._rack_count(other for other in replicas if other != broker)
+            return broker in isr, broker in self._available, -racks_left, broker == replicas[0], -self._load[broker]
+
+        while len(replicas) > factor:
+            replicas.remove(old := min(replicas, key=value))
+            self._count(tp, old, -1)
+        while len(replicas) < factor:
+            replicas.append(new := self._best_addition(tp, replicas, factor))
+            self._count(tp, new, 1)
+
+    def rebalance(self) -> None:
+        """Even out replicas and preferred leaders. Replicas on unavailable brokers stay where they are."""
+        if not self._available:
+            return
+        for tp in self.replicas:
+            self._spread_over_racks(tp)
+        load = self._load
+        mean = sum(load[broker] for broker in self._available) / len(self._available)
+
+        def towards_mean(topic: str, old: int, new: int) -> bool:
+            return load[old] > mean > load[new]
+
+        # The stricter conditions come first, so that a replica rarely goes to a broker that must give one up later.
+        self._move_while(lambda *move: towards_mean(*move) and self._topic_gap(*move) > 1)
+        self._move_while(towards_mean)
+        self._move_while(lambda *move: True)
+        self._balance_leaders()
+
+    def _spread_over_racks(self, tp: TopicPartition) -> None:
+        replicas = self.replicas[tp]
+        for old in sorted(replicas, key=lambda broker: -self._load[broker]):
+            racks, others = self._rack_count(replicas), [broker for broker in replicas if broker != old]
+            if old in self._available and self._rack_count(others) == racks:
+                new = self._best_addition(tp, others, len(replicas))
+                if self._rack_count([*others, new]) > racks:
+                    self._replace(tp, old, new)
+
+    def _move_while(self, allowed: Callable[[str, int, int], bool]) -> None:
+        """Every move narrows a gap of at least two replicas, so this ends."""
+        load, moved = self._load, True
+        while moved:
+            moved = False
+            for tp, replicas in self.replicas.items():
+                moves = [
+                    (self._topic_gap(tp.topic, old, new), load[old] - load[new], old, new)
+                    for old in replicas
+                    if old in self._available
+                    for new in self._available
+                    if load[old] - load[new] > 1 and new not in replicas and allowed(tp.topic, old, new)
+                ]
+                for _, _, old, new in sorted(moves, reverse=True):
+                    if self._rack_count({*replicas, new} - {old}) >= self._rack_count(replicas):
+                        self._replace(tp, old, new)
+                        moved = True
+                        break
+
+    def _balance_leaders(self) -> None:
+        """Reorder replica lists, which copies no data."""
+        leads = Counter(replicas[0] for replicas in self.replicas.values())
+        moved = True
+        while moved:
+            moved = False
+            for replicas in self.replicas.values():
+                old = replicas[0]
+                new = min((b for b in replicas if b in self._available), key=leads.__getitem__, default=old)
+                if leads[old] - leads[new] > 1:
+                    replicas.remove(new)
+                    replicas.insert(0, new)
+                    leads.update({old: -1, new: 1})
+                    moved = True
+
+    def _best_addition(self, tp: TopicPartition, staying: Sequence[int], factor: int) -> int:
+        candidates = [broker for broker in self._available if broker not in staying]
+        if not candidates:
+            raise InvalidReplicationFactor(
+                f"{tp} needs {factor} replicas, but only {len(staying)} brokers can hold one; "
+                "add or start a broker, or use a lower replication factor"
+            )
+        racks = Counter(map(self._rack, staying))
+        return min(candidates, key=lambda b: (racks[self._rack(b)], self._load[b], self._topic_load[tp.topic, b]))
+
+    def _replace(self, tp: TopicPartition, old: int, new: int) -> None:
+        replicas = self.replicas[tp]
+        replicas[replicas.index(old)] = new
+        self._count(tp, old, -1)
+        self._count(tp, new, 1)
+
+    def _count(self, tp: TopicPartition, broker: int, change: int) -> None:
+        self._load[broker] += change
+        self._topic_load[tp.topic, broker] += change
+
+    def _topic_gap(self, topic: str, old: int, new: int) -> int:
+        return self._topic_load[topic, old] - self._topic_load[topic, new]
+
+    def _rack(self, broker: int) -> str | int:
+        return self._racks.get(broker) or broker
+
+    def _rack_count(self, brokers: Iterable[int]) -> int:
+        return len(set(map(self._rack, brokers)))

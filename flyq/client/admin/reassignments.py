@@ -1,0 +1,235 @@
+"""Admin operations that plan, start, monitor and cancel partition reassignments."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+import msgspec
+
+from flyq.client.admin.cluster import ClusterAdmin
+from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.planner import Planner
+from flyq.model.errors import (
+    FlyqError,
+    InvalidReplicationFactor,
+    InvalidRequest,
+    RequestTimedOut,
+    UnknownApi,
+    UnknownBroker,
+    UnknownPartition,
+    UnknownTopic,
+)
+from flyq.model.ids import TopicPartition
+from flyq.model.messages import reassignment as r
+from flyq.model.messages.cluster import DescribeClusterRequest, DescribeClusterResponse, PartitionDescription
+from flyq.model.messages.core import LogInfo
+from flyq.model.names import check_changeable
+from flyq.model.reasons import LEADERLESS, OFFLINE, REASSIGNMENT_STUCK
+from flyq.protocol import apis
+
+T = TypeVar("T")
+
+_PER_REQUEST = 500
+"""Partitions or topic names that always fit in one request."""
+_POLL_SECONDS = 0.2
+_UPGRADE = "a broker is too old to reassign partitions; upgrade all brokers first"
+
+
+class Reassignment(msgspec.Struct, frozen=True):
+    """A planned or running change of a partition's replicas.
+
+    Attributes:
+        topic: The topic's name.
+        partition: The partition's number.
+        original: The replicas before the change.
+        target: The replicas after it, with the preferred leader first.
+        throttle: Bytes per second, or 0 for no limit.
+        started_ms: When it started, or 0 if it is only planned.
+        size_bytes: The log's size times the number of new replicas; None if the leader did not respond.
+        remaining_bytes: An estimate of how much of that is still to be copied.
+        problem: Why it cannot make progress, or an empty string.
+    """
+
+    topic: str
+    partition: int
+    original: list[int]
+    target: list[int]
+    throttle: int = 0
+    started_ms: int = 0
+    size_bytes: int | None = None
+    remaining_bytes: int | None = None
+    problem: str = ""
+
+    @property
+    def topic_partition(self) -> TopicPartition:
+        """The topic and partition."""
+        return TopicPartition(self.topic, self.partition)
+
+
+Targets = Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment]
+
+
+class ReassignmentAdmin:
+    def __init__(self, executor: RequestExecutor, cluster: ClusterAdmin) -> None:
+        self._executor = executor
+        self._cluster = cluster
+
+    async def _assignments(
+        self, topics: Iterable[str] | None = None, *, all_partitions: bool = False
+    ) -> dict[TopicPartition, r.Assignment]:
+        names = None if topics is None else sorted(set(topics))
+        found = {}
+        for some in [None] if names is None else _chunks(names):
+            request = r.ListReassignmentsRequest(some, all_partitions=all_partitions)
+            while True:
+                try:
+                    page = await self._executor.read(apis.LIST_REASSIGNMENTS, request, r.ListReassignmentsResponse)
+                except UnknownApi:
+                    raise UnknownApi(_UPGRADE) from None
+                found.update({TopicPartition(one.topic, one.partition): one for one in page.partitions})
+                if page.next_page is None:
+                    break
+                request.after = page.next_page
+        return found
+
+    async def _named(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, r.Assignment]:
+        found = await self._assignments({tp.topic for tp in partitions}, all_partitions=True)
+        for tp in partitions:
+            if tp not in found:
+                raise UnknownPartition(f"topic {tp.topic} has no partition {tp.partition}")
+        return {tp: found[tp] for tp in partitions}
+
+    async def plan(
+        self, topics: Iterable[str] | None, factor: int | None, drain: Collection[int]
+    ) -> list[Reassignment]:
+        if factor is not None and factor < 1:
+            raise InvalidReplicationFactor(f"the replication factor must be at least 1, not {factor}")
+        selected = await self._assignments(topics, all_partitions=True)
+        for topic in {tp.topic for tp in selected}:
+            check_changeable(topic)
+        request = DescribeClusterRequest()
+        brokers = (await self._executor.read(apis.DESCRIBE_CLUSTER, request, DescribeClusterResponse)).brokers
+        racks = {broker.broker_id: broker.rack for broker in brokers}
+        if unknown := sorted(set(drain) - set(racks)):
+            raise UnknownBroker(f"unknown broker {unknown[0]}; known brokers: {', '.join(map(str, sorted(racks)))}")
+        available = {b.broker_id for b in brokers if not b.fenced and not b.draining} - set(drain)
+        rebalance = factor is None and not drain
+        counted = selected if rebalance or topics is None else await self._assignments(all_partitions=True) | selected
+        planner = Planner(racks, available, {tp: one.target for tp, one in counted.items()})
+        if drain and factor is None:
+            selected = {tp: one for tp, one in selected.items() if {*one.original, *one.target}.intersection(drain)}
+
+        def compute() -> None:
+            if rebalance:
+                planner.rebalance()
+            if factor is not None:
+                for tp, one in selected.items():
+                    planner.resize(tp, factor, one.isr)
+            planner.drain(selected, drain)
+
+        await asyncio.to_thread(compute)  # seconds for the largest clusters
+        return await self._with_progress(_retargeted(selected, planner.replicas))
+
+    async def reassign(
+        self, targets: Targets, throttle: int | None, timeout_ms: int, validate_only: bool
+    ) -> list[Reassignment]:
+        if throttle is not None and throttle < 0:
+            raise InvalidRequest(f"the throttle must be 0 (unlimited) or a positive number of bytes, not {throttle}")
+        expected = {}
+        if isinstance(targets, Mapping):
+            wanted = {TopicPartition(*tp): list(replicas) for tp, replicas in targets.items()}
+        else:
+            plan = list(targets)
+            wanted = {one.topic_partition: one.target for one in plan}
+            expected = {one.topic_partition: one.original for one in plan}
+        current = await self._named(wanted)
+        changes = await self._with_progress(_retargeted(current, wanted))
+        entries = [r.ReplicaTarget(a.topic_id, a.partition, wanted[tp], expected.get(tp)) for tp, a in current.items()]
+        await self._alter(entries, throttle, timeout_ms, validate_only)
+        return changes if throttle is None else [msgspec.structs.replace(one, throttle=throttle) for one in changes]
+
+    async def cancel(
+        self, partitions: Iterable[TopicPartition] | None, timeout_ms: int, validate_only: bool
+    ) -> list[TopicPartition]:
+        current = await self._assignments() if partitions is None else await self._named(list(partitions))
+        entries = [r.ReplicaTarget(one.topic_id, one.partition) for one in current.values()]
+        changed = await self._alter(entries, None, timeout_ms, validate_only)
+        return [tp for tp, cancelled in zip(current, changed, strict=True) if cancelled]
+
+    async def _alter(
+        self, entries: list[r.ReplicaTarget], throttle: int | None, timeout_ms: int, validate_only: bool
+    ) -> list[bool]:
+        if len(entries) > _PER_REQUEST and not validate_only:
+            await self._alter(entries, throttle, timeout_ms, True)
+        changed = []
+        for some in _chunks(entries):
+            request = r.AlterReassignmentsRequest(some, throttle, timeout_ms, validate_only)
+            try:
+                response = await self._executor.write(
+                    apis.ALTER_REASSIGNMENTS, request, r.AlterReassignmentsResponse, timeout_ms
+                )
+            except UnknownApi:
+                raise UnknownApi(_UPGRADE) from None
+            changed += response.changed
+        return changed
+
+    async def running(self, topics: Iterable[str] | None) -> list[Reassignment]:
+        return await self._with_progress(list((await self._assignments(topics)).values()))
+
+    async def wait(self, partitions: Iterable[TopicPartition] | None, timeout: float | None) -> None:
+        wanted = None if partitions is None else set(partitions)
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    try:
+                        if not any(wanted is None or tp in wanted for tp in await self._assignments()):
+                            return
+                    except FlyqError as error:
+                        if not error.retriable:
+                            raise
+                    await asyncio.sleep(_POLL_SECONDS)
+        except TimeoutError:
+            raise RequestTimedOut(f"the reassignments did not end within {timeout} s; they continue") from None
+
+    async def _with_progress(self, assignments: list[r.Assignment]) -> list[Reassignment]:
+        wanted = {(one.topic_id, one.partition) for one in assignments}
+        states = {}
+        for topics in _chunks(sorted({one.topic for one in assignments})):
+            with suppress(UnknownTopic):  # deleted meanwhile
+                described = await self._cluster.describe_partitions(topics, unhealthy_only=False)
+                states.update({key: s for s in described if (key := (s.topic_id, s.partition)) in wanted})
+        logs = await self._cluster.leader_logs(states.values())
+        return [_progress(a, states.get(key := (a.topic_id, a.partition)), logs.get(key)) for a in assignments]
+
+
+def _chunks(items: list[T]) -> list[list[T]]:
+    return [items[at : at + _PER_REQUEST] for at in range(0, len(items), _PER_REQUEST)]
+
+
+def _retargeted(
+    current: Mapping[TopicPartition, r.Assignment], targets: Mapping[TopicPartition, list[int]]
+) -> list[r.Assignment]:
+    """Return the partitions that change or are already being reassigned, with their new targets."""
+    return [
+        msgspec.structs.replace(one, target=targets[tp])
+        for tp, one in current.items()
+        if not one.original == one.target == targets[tp]
+    ]
+
+
+def _progress(one: r.Assignment, state: PartitionDescription | None, log: LogInfo | None) -> Reassignment:
+    size = remaining = None
+    if state is not None and log is not None:
+        adding = set(one.target) - set(one.original)
+        records = max(1, log.log_end_offset - log.log_start_offset)
+        lags = {f.broker_id: min(f.lag_records, records) for f in state.followers if f.lag_records >= 0}
+        size = log.size * len(adding)
+        remaining = log.size * sum(lags.get(broker, records) for broker in adding - set(state.isr)) // records
+    problems = state.problems if state is not None else []
+    problem = "; ".join(p.reason for p in problems if p.kind in (REASSIGNMENT_STUCK, LEADERLESS, OFFLINE))
+    return Reassignment(
+        one.topic, one.partition, one.original, one.target, one.throttle, one.started_ms, size, remaining, problem
+    )
