@@ -126,7 +126,8 @@ class ActiveGroup:
         released = live.released(member)
         free = {key for key in self.wanted(member) if key not in self.state.owners}
         topics = live.topics if live.topics is not None and live.topics != member.topics else None
-        if not released and not free and topics is None:
+        subscription = live.subscription if member.kafka and live.subscription != member.kafka.subscription else None
+        if not released and not free and topics is None and subscription is None:
             return None
         assigned = sorted((member.assigned.keys() - released) | free)[:MAX_ASSIGNED_PARTITIONS]
         return SetMember(
@@ -136,6 +137,7 @@ class ActiveGroup:
             member.epoch,
             assigned,
             list(topics) if topics is not None else None,
+            subscription,
         )
 
 

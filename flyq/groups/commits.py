@@ -6,14 +6,14 @@ rejected before batching; individual partitions are validated when the command i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
 from flyq.groups.members import Token
 from flyq.metadata.commands.field_types import MAX_ID
-from flyq.metadata.commands.group_commands import Commit, CommitOffsets
+from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, CommitOffsets, KafkaCommit
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown, error_from_code
 from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 
@@ -28,12 +28,14 @@ MOST_WAITING_BYTES = 8 * MAX_COMMAND_BYTES
 """Commits that wait or are under way; beyond it a broker takes no more."""
 ENTRY_BYTES = 64
 
+AnyCommit: TypeAlias = Commit | KafkaCommit
+
 
 class Batch(NamedTuple):
     """A command on its way; `number` names it to `done` and `failed`."""
 
     number: int
-    command: CommitOffsets
+    command: CommitOffsets | CommitKafkaOffsets
 
 
 class PartitionOutcome(NamedTuple):
@@ -52,16 +54,17 @@ class Done(NamedTuple):
 
 
 class CommitQueue:
-    """See the module."""
+    """Batches commits of the one kind that `command` takes."""
 
-    def __init__(self) -> None:
+    def __init__(self, command: Callable[[list[Any]], CommitOffsets | CommitKafkaOffsets] = CommitOffsets) -> None:
+        self._command = command
         self._number = 0
         self._held = 0
-        self._in_flight: dict[int, tuple[list[tuple[Token, Commit]], int]] = {}
+        self._in_flight: dict[int, tuple[list[tuple[Token, AnyCommit]], int]] = {}
         self._restart()
 
     def _restart(self) -> None:
-        self._waiting: list[tuple[Token, Commit]] = []
+        self._waiting: list[tuple[Token, AnyCommit]] = []
         self._entries = self._bytes = 0
         self._since: float | None = None
 
@@ -72,7 +75,7 @@ class CommitQueue:
             return self._since
         return self._since + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)
 
-    def add(self, token: Token, commit: Commit, now: float) -> None:
+    def add(self, token: Token, commit: AnyCommit, now: float) -> None:
         """Gather it. Raises `BrokerBusy`, or `InvalidRequest` when it fits no command, by its size or its values."""
         _check(commit)
         size = _size(commit)
@@ -93,7 +96,7 @@ class CommitQueue:
         if due is None or now < due:
             return []
         batches = []
-        part: list[tuple[Token, Commit]] = []
+        part: list[tuple[Token, AnyCommit]] = []
         entries = size = 0
         for token, commit in self._waiting:
             more = _size(commit)
@@ -106,10 +109,10 @@ class CommitQueue:
         self._restart()
         return batches
 
-    def _begin(self, part: list[tuple[Token, Commit]], size: int) -> Batch:
+    def _begin(self, part: list[tuple[Token, AnyCommit]], size: int) -> Batch:
         self._number += 1
         self._in_flight[self._number] = part, size
-        return Batch(self._number, CommitOffsets([commit for _, commit in part]))
+        return Batch(self._number, self._command([commit for _, commit in part]))
 
     def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[Done]:
         """The command was applied with these `results` (its reply's)."""
@@ -137,10 +140,10 @@ class CommitQueue:
         return [Done(token, (), error) for token in unanswered]
 
 
-def _check(commit: Commit) -> None:
+def _check(commit: AnyCommit) -> None:
     """A command is refused whole for one value out of range: others that share it must not pay for that."""
     try:
-        msgspec.convert(msgspec.to_builtins(commit, builtin_types=(bytes,)), Commit)
+        msgspec.convert(msgspec.to_builtins(commit, builtin_types=(bytes,)), type(commit))
     except msgspec.ValidationError as error:
         raise InvalidRequest(
             f"a commit has a value out of range ({str(error)[:200]}); topic ids are 1 or more, partitions below "
@@ -148,9 +151,11 @@ def _check(commit: Commit) -> None:
         ) from None
 
 
-def _size(commit: Commit) -> int:
+def _size(commit: AnyCommit) -> int:
     """Upper bound of its bytes in a command."""
     names = len(commit.group) + len(commit.member) + ENTRY_BYTES
+    if isinstance(commit, KafkaCommit):
+        names += len(commit.instance or b"")
     return names + sum(ENTRY_BYTES + len(offset.metadata) for offset in commit.offsets)
 
 

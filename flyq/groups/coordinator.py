@@ -10,13 +10,18 @@ from collections import Counter
 from collections.abc import Iterable
 from heapq import heappop, heappush
 
+from msgspec.structs import replace
+
 from flyq.groups.active import EAGER_MS, ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.members import (
     AGAIN_SECONDS,
     NEVER,
     NEW_COORDINATOR_SECONDS,
+    ActiveKafkaMember,
     ActiveMember,
+    KafkaHeartbeat,
+    printable,
     MemberResponse,
     Moment,
     Output,
@@ -40,7 +45,7 @@ from flyq.model.errors import (
     NotReady,
     UnknownMember,
 )
-from flyq.model.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse, Subscription
 from flyq.model.names import check_topic_name
 from flyq.model.token_bucket import TokenBucket
 
@@ -102,6 +107,14 @@ class GroupCoordinator:
         """Groups with members that this broker coordinates."""
         return len(self._groups)
 
+    def subscription(self, group_id: bytes, member_id: bytes) -> Subscription | None:
+        """Return the latest subscription of a KIP-848 member, which may not be stored yet."""
+        group = self._groups.get(group_id)
+        state = group.state.members.get(member_id) if group is not None else None
+        if group is None or state is None or state.kafka is None:
+            return None
+        return group.live[member_id].subscription or state.kafka.subscription
+
     # -- metadata -------------------------------------------------------------------------------------------
 
     def metadata(self, image: MetadataImage, delta: GroupsDelta, topics: Iterable[str] | None, moment: Moment) -> None:
@@ -141,7 +154,7 @@ class GroupCoordinator:
             if leads:
                 self._led[number] = partition.leader_epoch
                 for group_id, state in partition.groups.items():
-                    if len(state.members):
+                    if len(state.members) and state.classic is None:
                         self._begin(group_id, state, moment)
 
     def _begin(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
@@ -152,7 +165,8 @@ class GroupCoordinator:
         group.disturb(moment.now)
 
     def _met(self, group: ActiveGroup, member: MemberState, until: float) -> ActiveMember:
-        live = group.live[member.member_id] = ActiveMember(until)
+        live = ActiveMember(until) if member.kafka is None else ActiveKafkaMember(until, member)
+        group.live[member.member_id] = live
         live.away = live.leaving = member.away
         self._plan(group.group_id, member.member_id, live, until)
         return live
@@ -184,7 +198,7 @@ class GroupCoordinator:
         known = groups.group(group_id)
         if known is None:
             self.rebalances.pop(group_id, None)
-        state = known or GroupState()
+        state = known if known is not None and known.classic is None else GroupState()
         group = self._groups.get(group_id)
         if group is None:
             if not len(state.members):
@@ -272,7 +286,8 @@ class GroupCoordinator:
         assert self._image.groups is not None
         epoch = self._image.groups.partition_of(group.group_id).leader_epoch
         away = away and state.instance is not None
-        command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, away)
+        joined = state.kafka.joined if state.kafka else None
+        command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, away, joined)
         self._out.append(Propose(("remove", group.group_id, member_id), command))
 
     # -- answers --------------------------------------------------------------------------------------------
@@ -295,6 +310,7 @@ class GroupCoordinator:
             return
         live.until = moment.now + state.session_ms / 1000
         told = group.told(state, live)
+        live.sent(told)
         if live.holds(state) - told:
             if live.release_by is None:
                 live.release_by = moment.now + state.rebalance_timeout_ms / 1000
@@ -336,11 +352,15 @@ class GroupCoordinator:
             group = self._groups.get(request.group)
             state = group.state.members.get(request.member) if group is not None else None
             if group is None or state is None:
-                self._unknown(token, request, moment, _printable(client_id), _printable(host))
+                self._unknown(token, request, moment, printable(client_id), printable(host))
                 return
             live = group.live[request.member]
+            if isinstance(request, KafkaHeartbeat) != (state.kafka is not None):
+                raise InvalidRequest(f"member id {request.member.hex()} is in use by a client of another protocol")
             if request.epoch in (LEAVE, LEAVE_STATIC):
                 self._leave(token, request, group, live, moment)
+            elif isinstance(request, KafkaHeartbeat):
+                self._kafka_beat(token, request, group, state, live, moment)
             else:
                 self._beat(token, request, group, state, live, moment)
         except FlyqError as error:
@@ -384,9 +404,9 @@ class GroupCoordinator:
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         if len(self._joining) >= MOST_JOINING or not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members are joining; retry with backoff")
-        if not request.topics:
+        if not request.topics and not isinstance(request, KafkaHeartbeat):
             raise InvalidRequest("a member must subscribe to at least one topic")
-        for topic in request.topics:
+        for topic in request.topics or ():
             check_topic_name(topic)
         if request.assignor:
             ASSIGNORS.get(request.assignor)
@@ -409,6 +429,7 @@ class GroupCoordinator:
             client_id,
             host,
             request.assignor,
+            request.subscription if isinstance(request, KafkaHeartbeat) else None,
         )
         self._out.append(Propose(("join", request.group, request.member), command))
 
@@ -416,7 +437,9 @@ class GroupCoordinator:
         self, token: Token, request: GroupHeartbeatRequest, group: ActiveGroup, live: ActiveMember, moment: Moment
     ) -> None:
         """It is answered when metadata shows it."""
-        if live.away:
+        if live.away and isinstance(request, KafkaHeartbeat) and request.epoch == LEAVE:
+            self._evict(request.group, request.member, moment)
+        elif live.away:
             self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
             return
         if live.waiting is not None:
@@ -425,6 +448,28 @@ class GroupCoordinator:
         live.leaving = True
         live.comes_back = request.epoch == LEAVE_STATIC
         self._remove(group, request.member, live, moment, away=live.comes_back)
+
+    def _kafka_beat(
+        self,
+        token: Token,
+        request: KafkaHeartbeat,
+        group: ActiveGroup,
+        state: MemberState,
+        live: ActiveMember,
+        moment: Moment,
+    ) -> None:
+        if request.epoch == JOIN and live.going:
+            self._evict(request.group, request.member, moment)  # it owns nothing now
+            raise NotReady("the previous membership under this id is being removed; retry")
+        epoch = JOIN if request.epoch == JOIN else state.resolve_epoch(request.epoch)
+        if epoch is None:
+            raise FencedMember(f"the member never had epoch {request.epoch}; release all partitions and rejoin")
+        topics = state.topics if live.topics is None else live.topics
+        wanted = topics if request.topics is None else tuple(sorted(set(request.topics)))
+        if wanted != topics or request.subscription != self.subscription(request.group, request.member):
+            live.topics, live.subscription = wanted, request.subscription
+            group.disturb(moment.now)
+        self._beat(token, replace(request, epoch=epoch, topics=None), group, state, live, moment)
 
     def _beat(
         self,
@@ -494,6 +539,14 @@ class GroupCoordinator:
             if joining.token is not None:
                 self._refuse(joining.token, joining.request, NotReady("joining the group timed out; retry"))
 
+    def _evict(self, group_id: bytes, member_id: bytes, moment: Moment) -> None:
+        """End a member's session now."""
+        group = self._groups[group_id]
+        live = group.live[member_id]
+        live.until = moment.now
+        self._check_member(group, member_id, live, moment)
+        self._plan(group_id, member_id, live, moment.now)
+
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
         """An operator removes the member: it hears so, and is gone one session after it last heard otherwise. False:
         there is no such member here."""
@@ -504,8 +557,3 @@ class GroupCoordinator:
         live.fenced = True
         group.disturb(moment.now)
         return True
-
-
-def _printable(text: str) -> str:
-    """What metadata takes: at most 255 characters of ASCII."""
-    return "".join(c if " " <= c <= "~" else "?" for c in text[:255])

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Hashable, Set
 from typing import NamedTuple, TypeAlias
 
-from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetMember
+from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetClassicGroup, SetMember
 from flyq.metadata.image.group_image import MemberState, PartitionKey
-from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.errors import FlyqError
+from flyq.model.messages.core import Message
+from flyq.model.messages.group import JOIN, GroupHeartbeatRequest, Subscription
 
 NEW_COORDINATOR_SECONDS = 1.5
 """A new coordinator waits so much longer than a session: the one before may have answered until it was fenced."""
@@ -30,26 +32,33 @@ class Moment(NamedTuple):
 
 
 class MemberResponse(NamedTuple):
-    """Send this."""
+    """The response to a request, or the error with which it fails."""
 
     token: Token
-    response: GroupHeartbeatResponse
+    response: Message | FlyqError
 
 
 class Propose(NamedTuple):
     """Give this to consensus, and a refusal back to `Coordinator.refused` with `key`."""
 
     key: tuple[str, bytes, bytes]
-    command: JoinGroup | SetMember | RemoveMember
+    command: JoinGroup | SetMember | RemoveMember | SetClassicGroup
 
     @property
     def purpose(self) -> Hashable:
         """The same for proposals that repeat each other: while one is under way the others add nothing."""
-        previous = self.command.previous if isinstance(self.command, SetMember) else None
+        previous = self.command.previous if isinstance(self.command, SetMember | SetClassicGroup) else None
         return self.key, self.command.leader_epoch, previous
 
 
 Output: TypeAlias = MemberResponse | Propose
+
+
+class KafkaHeartbeat(GroupHeartbeatRequest):
+    """A KIP-848 heartbeat (O8). `epoch` is a short epoch, and `owned` is valid only with `reports_owned`."""
+
+    subscription: Subscription = Subscription()
+    reports_owned: bool = False
 
 
 class PendingMember:
@@ -80,7 +89,7 @@ class ActiveMember:
         "release_by",
         "removed_at",
         "seq",
-        "told",
+        "subscription",
         "topics",
         "until",
         "waiting",
@@ -91,7 +100,7 @@ class ActiveMember:
         self.planned = NEVER
         self.owned: frozenset[PartitionKey] | None = None
         self.seq = -1
-        self.told: frozenset[PartitionKey] = frozenset()
+        self.subscription: Subscription | None = None
         self.topics: tuple[str, ...] | None = None
         self.proposed_at = float("-inf")
         self.removed_at = float("-inf")
@@ -116,6 +125,9 @@ class ActiveMember:
         before, self.owned = self.owned, owned if self.owned is None else owned & self.owned
         return before is None or self.owned != before
 
+    def sent(self, assigned: frozenset[PartitionKey]) -> None:
+        """Note the assignment in a response. A native member's next heartbeat reflects it, so nothing is kept."""
+
     def released(self, state: MemberState) -> frozenset[PartitionKey]:
         """Assigned and not owned: whether wanted or not, it has given that up (O4)."""
         return frozenset() if self.owned is None else frozenset(state.assigned.keys() - self.owned)
@@ -138,3 +150,41 @@ class ActiveMember:
         self.owned = None
         self.seq = -1
         self.proposed_at = float("-inf")
+
+
+class ActiveKafkaMember(ActiveMember):
+    """A KIP-848 member. It adopts an epoch before its partitions, so absence alone does not release one (O8)."""
+
+    __slots__ = ("_last_sent", "_may_own", "_newest_epoch")
+
+    def __init__(self, until: float, state: MemberState) -> None:
+        super().__init__(until)
+        self._last_sent = frozenset(state.assigned)
+        self._may_own = self._last_sent
+        """Its last report, and every partition sent to it since."""
+        self._newest_epoch = 0
+
+    def heard(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
+        """Release the partitions that were revoked and are reported absent. Returns whether there are any."""
+        assert isinstance(request, KafkaHeartbeat)
+        if request.epoch == JOIN:
+            self._may_own = frozenset()
+        elif request.epoch >= self._newest_epoch:
+            self._newest_epoch = request.epoch
+            if request.reports_owned:
+                self._may_own = frozenset(request.owned)
+        if request.epoch != state.epoch:
+            return False
+        before = self.holds(state)
+        self.owned = (self._may_own | self._last_sent).intersection(before)
+        return self.owned != before
+
+    def sent(self, assigned: frozenset[PartitionKey]) -> None:
+        """The member may take these partitions at any time from now on."""
+        self._last_sent = assigned
+        self._may_own |= assigned
+
+
+def printable(text: str) -> str:
+    """Return `text` as the metadata accepts it: at most 255 printable ASCII characters."""
+    return "".join(c if " " <= c <= "~" else "?" for c in text[:255])

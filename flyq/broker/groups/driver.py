@@ -8,15 +8,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable
+from itertools import count
+from uuid import uuid4
 from typing import Any, TypeVar
 
-from flyq.groups.commits import Batch, CommitQueue, Done
+from flyq.broker.groups.patterns import TopicPatterns
+from flyq.groups.classic.coordinator import ClassicCoordinator
+from flyq.model.messages import kafka_group as k
+from flyq.groups.commits import AnyCommit, Batch, CommitQueue, Done
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
-from flyq.groups.members import Moment, Output, Propose
+from flyq.groups.members import Moment, Output, Propose, Token
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import Command, encode_command
-from flyq.metadata.commands.group_commands import Commit
+from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit, SetClassicGroup
 from flyq.metadata.image.delta import delta_between, groups_delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
@@ -53,11 +58,15 @@ class GroupDriver:
         self._loop = asyncio.get_running_loop()
         self._image = image
         self.coordinator = GroupCoordinator(broker_id, image, self._moment())
-        self._commits = CommitQueue()
+        self.classic = ClassicCoordinator(broker_id, image, self._moment(), lambda: str(uuid4()).encode())
+        self.patterns = TopicPatterns()
+        self.commit_numbers = count()
+        """Orders the commits of Kafka clients (O9). A restart begins new leader epochs."""
+        self._commits = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._gate = asyncio.Semaphore(MOST_PROPOSALS)
         self._tasks: set[asyncio.Task[None]] = set()
         self._proposed: set[Hashable] = set()
-        self._asked: set[asyncio.Future[GroupHeartbeatResponse]] = set()
+        self._asked: set[asyncio.Future[Any]] = set()
         self._commit_timer: asyncio.TimerHandle | None = None
         self._commit_due = 0.0
         self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
@@ -78,7 +87,9 @@ class GroupDriver:
         if records is not None:
             delta = delta_between(before, after, records)
             topics = [placed.topic.name for placed in (*delta.appeared, *delta.vanished)]
-        self.coordinator.metadata(after, groups_delta(before, after, records), topics, self._moment())
+        changes, moment = groups_delta(before, after, records), self._moment()
+        self.coordinator.metadata(after, changes, topics, moment)
+        self.classic.metadata(after, changes, moment)
         self._act()
 
     # -- members ------------------------------------------------------------------------------------------------
@@ -87,25 +98,46 @@ class GroupDriver:
         self, request: GroupHeartbeatRequest, client_id: str, host: str
     ) -> asyncio.Future[GroupHeartbeatResponse]:
         """One heartbeat; the answer may take until metadata shows what it asks for."""
-        answer: asyncio.Future[GroupHeartbeatResponse] = self._loop.create_future()
+        return self._ask(lambda token, now: self.coordinator.heartbeat(token, request, now, client_id=client_id, host=host))
+
+    def join(self, request: k.JoinGroupRequest, client_id: str, host: str) -> asyncio.Future[k.JoinGroupResponse]:
+        """Join a classic group."""
+        return self._ask(lambda token, now: self.classic.join(token, request, now, client_id, host))
+
+    def sync(self, request: k.SyncGroupRequest) -> asyncio.Future[k.SyncGroupResponse]:
+        """Get the assignment of a classic member."""
+        return self._ask(lambda token, now: self.classic.sync(token, request, now))
+
+    def leave(self, request: k.LeaveGroupRequest) -> asyncio.Future[k.LeaveGroupResponse]:
+        """Remove classic members."""
+        return self._ask(lambda token, now: self.classic.leave(token, request, now))
+
+    def classic_heartbeat(self, request: k.ClassicHeartbeatRequest) -> None:
+        """Extend the session of a classic member, or raise `FlyqError`."""
+        if self._stopped:
+            raise BrokerShuttingDown
+        self.classic.heartbeat(request, self._moment())
+
+    def _ask(self, handle: Callable[[Token, Moment], None]) -> asyncio.Future[Any]:
+        answer: asyncio.Future[Any] = self._loop.create_future()
         if self._stopped:
             answer.set_exception(BrokerShuttingDown())
             return answer
+        handle(answer, self._moment())
         self._asked.add(answer)
         answer.add_done_callback(self._asked.discard)
-        self.coordinator.heartbeat(answer, request, self._moment(), client_id=client_id, host=host)
         self._act()
         return answer
 
     def fence(self, group: bytes, members: Iterable[bytes]) -> int:
         """An operator removes members; how many of them are here."""
         moment = self._moment()
-        count = sum(self.coordinator.fence(group, member, moment) for member in members)
+        fenced = sum(self.coordinator.fence(group, m, moment) or self.classic.fence(group, m, moment) for m in members)
         self._act()
-        return count
+        return fenced
 
     def _act(self) -> None:
-        for output in self.coordinator.take():
+        for output in self.coordinator.take() + self.classic.take():
             self._carry_out(output)
 
     def _carry_out(self, output: Output) -> None:
@@ -115,7 +147,11 @@ class GroupDriver:
                 self._spawn(self._propose_for_coordinator(output))
             return
         answer: Any = output.token
-        if not answer.done():
+        if answer.done():
+            return
+        if isinstance(output.response, FlyqError):
+            answer.set_exception(output.response)
+        else:
             answer.set_result(output.response)
 
     async def _propose_for_coordinator(self, wanted: Propose) -> None:
@@ -125,7 +161,10 @@ class GroupDriver:
         finally:
             self._proposed.discard(wanted.purpose)
         if error is not None and not isinstance(error, _NOT_KNOWN) and not self._stopped:
-            self.coordinator.refused(wanted.key, error, self._moment())
+            if isinstance(wanted.command, SetClassicGroup):
+                self.classic.refused(wanted.command, error, self._moment())
+            else:
+                self.coordinator.refused(wanted.key, error, self._moment())
             self._act()
 
     async def _agreed(self, command: Command) -> FlyqError | None:
@@ -138,7 +177,7 @@ class GroupDriver:
 
     # -- commits ------------------------------------------------------------------------------------------------
 
-    def commit(self, commit: Commit, made: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
+    def commit(self, commit: AnyCommit, made: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
         """A commit of any group; answered, as `made` of it, when it is applied here. No task and no coroutine: there
         are thousands a second. Raises `BrokerBusy`, `InvalidRequest`; the future also `OutcomeUnknown`."""
         if self._stopped:
@@ -146,7 +185,7 @@ class GroupDriver:
         answer: asyncio.Future[T] = self._loop.create_future()
         waiting = _Waiting(answer, made, self._loop.call_later(timeout, _too_late, answer))
         try:
-            self._commits.add(waiting, commit, self._clock.monotonic())
+            self._commits[type(commit)].add(waiting, commit, self._clock.monotonic())
         except FlyqError:
             waiting.timer.cancel()
             raise
@@ -154,7 +193,7 @@ class GroupDriver:
         return answer
 
     def _arm_commits(self) -> None:
-        due = self._commits.next_due
+        due = min((due for queue in self._commits.values() if (due := queue.next_due) is not None), default=None)
         if due is None:
             return
         delay = due - self._clock.monotonic()
@@ -172,17 +211,18 @@ class GroupDriver:
 
     def _send_commits(self) -> None:
         self._forget_timer()
-        for batch in self._commits.take(self._clock.monotonic()):
-            self._spawn(self._send(batch))
+        for queue in self._commits.values():
+            for batch in queue.take(self._clock.monotonic()):
+                self._spawn(self._send(queue, batch))
         self._arm_commits()
 
-    async def _send(self, batch: Batch) -> None:
+    async def _send(self, queue: CommitQueue, batch: Batch) -> None:
         try:
             outcome = (await self._propose(encode_command(batch.command))).result
             payload = outcome.reply.unwrap() if isinstance(outcome, Outcome) else {}
-            done = self._commits.done(batch.number, payload["results"])
+            done = queue.done(batch.number, payload["results"])
         except FlyqError as error:
-            done = self._commits.failed(batch.number, error)
+            done = queue.failed(batch.number, error)
         _settle(done)
         if not self._stopped:
             self._arm_commits()
@@ -192,6 +232,7 @@ class GroupDriver:
     def _tick(self) -> None:
         try:
             self.coordinator.tick(self._moment())
+            self.classic.tick(self._moment())
             self._act()
             self._expire()
         finally:
@@ -230,12 +271,13 @@ class GroupDriver:
         self._stopped = True
         self._timer.cancel()
         self._forget_timer()
-        _settle(self._commits.give_up())
+        for queue in self._commits.values():
+            _settle(queue.give_up())
         for answer in [answer for answer in self._asked if not answer.done()]:
             answer.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
         for task in list(self._tasks):
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(self.patterns.stop(), *self._tasks, return_exceptions=True)
 
 
 class _Waiting:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from functools import partial
 from typing import cast
 
@@ -17,8 +17,8 @@ from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, CreateOffsetsTopic
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
 from flyq.metadata.machine import Outcome
-from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
+from flyq.model.errors import InvalidRequest, NotAvailable, NotCoordinator, NotReady
+from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest
@@ -26,6 +26,8 @@ from flyq.model.messages.offset import (
     CommittedPartition,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
+    OffsetCommitPartition,
+    ResetPartition,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetCommitResult,
@@ -38,6 +40,8 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
 CREATE_SECONDS = 10.0
+SHORT_METADATA = 1_024
+"""The limit on offset metadata below `KAFKA_LEVEL`."""
 
 
 class GroupDirectory:
@@ -74,6 +78,21 @@ class GroupDirectory:
             raise NotAvailable("consumer groups are being set up; retry shortly")
         return found
 
+    async def kafka_groups(self, feature: str = "groups of Kafka clients") -> GroupsImage:
+        """Like `groups`, at `KAFKA_LEVEL`. Raises `InvalidRequest`, naming `feature`, while a broker is too old."""
+        if self._context.image().feature_level < KAFKA_LEVEL:
+            deadline = asyncio.get_running_loop().time() + CREATE_SECONDS
+            await Proposer(self._context).raise_level(KAFKA_LEVEL, deadline)
+            if self._context.image().feature_level < KAFKA_LEVEL:
+                raise InvalidRequest(f"{feature} need feature level {KAFKA_LEVEL}; upgrade all brokers")
+        return await self.groups()
+
+    async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:
+        """Like `groups`, at the feature level that these offsets need."""
+        if _has_long_metadata(offsets):
+            return await self.kafka_groups(f"offsets with more than {SHORT_METADATA} bytes of metadata")
+        return await self.groups()
+
     def check_here(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
         """Raises `NotCoordinator` (details: coordinator, leader_epoch, host, port)."""
         context = self._context
@@ -86,6 +105,10 @@ class GroupDirectory:
                     **_address(context, partition.coordinator, request),
                 },
             )
+
+
+def _has_long_metadata(offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> bool:
+    return any(len(offset.metadata) > SHORT_METADATA for offset in offsets)
 
 
 def _address(context: ClusterContext, broker_id: int | None, request: ServiceRequest) -> dict[str, str | int]:
@@ -165,12 +188,12 @@ class OffsetCommitHandler:
         """One result a partition. Raises what concerns all: `OutcomeUnknown` (retry with the same epoch and seq),
         `BrokerBusy`, `InvalidRequest`, `NotAvailable`."""
         message = cast(OffsetCommitRequest, request.message)
-        if self._context.image().groups is None or message.member == START_MEMBER:
+        if self._context.image().groups is None or message.member == START_MEMBER or _has_long_metadata(message.partitions):
             return self._first(message)
         return self._commit(message)
 
     async def _first(self, message: OffsetCommitRequest) -> Reply:
-        group = (await self._directory.groups()).group(message.group)
+        group = (await self._directory.groups_for(message.partitions)).group(message.group)
         if message.member == START_MEMBER and group is not None and len(group.members):
             deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
             await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)

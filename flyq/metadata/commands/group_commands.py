@@ -20,16 +20,19 @@ from flyq.model.limits import (
     MAX_MEMBER_ID,
     MAX_OFFSET_METADATA,
     MAX_OFFSETS_PARTITIONS,
-    MAX_SUBSCRIBED_TOPICS,
+    MAX_KAFKA_SUBSCRIBED_TOPICS,
+    MAX_GROUP_MEMBERS,
     MAX_TOPIC_NAME,
 )
+from flyq.model.messages.group import Generation, OptionalMemberId, Subscription
+from flyq.model.messages.kafka_group import Int32, Int64, MemberData, Protocols
 
 GroupId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 MemberId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 InstanceId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_INSTANCE_ID)]
 TopicNames: TypeAlias = Annotated[
     list[Annotated[str, Meta(max_length=MAX_TOPIC_NAME, pattern=r"^[A-Za-z0-9._-]+\Z")]],
-    Meta(max_length=MAX_SUBSCRIBED_TOPICS),
+    Meta(max_length=MAX_KAFKA_SUBSCRIBED_TOPICS),
 ]
 Text: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
 """Printable ASCII (see `controller`)."""
@@ -61,6 +64,8 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
     client_id: Text = ""
     host: Text = ""
     assignor: Annotated[str, Meta(max_length=100, pattern=r"^[ -~]*\Z")] = ""
+    subscription: Subscription | None = None
+    """Set for a KIP-848 member; `topics` is what it resolves to."""
 
 
 class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
@@ -73,6 +78,7 @@ class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fi
     previous: Index
     assigned: Assigned
     topics: TopicNames | None = None
+    subscription: Subscription | None = None
 
 
 class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unknown_fields=True, omit_defaults=True):
@@ -83,6 +89,8 @@ class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unkn
     member: MemberId
     time_ms: TimeMs
     away: bool = False
+    joined: Index | None = None
+    """The first epoch of a KIP-848 member, so that a delayed command cannot remove it after it has rejoined."""
 
 
 class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fields=True, omit_defaults=True):
@@ -166,6 +174,73 @@ class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_un
     tombstones_below: Offset = 0
 
 
+class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A member of a classic group."""
+
+    member: MemberId
+    instance: InstanceId | None
+    client_id: Text
+    host: Text
+    session_ms: TimeMs
+    rebalance_timeout_ms: TimeMs
+    protocols: Protocols
+    assignment: MemberData = b""
+
+
+class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forbid_unknown_fields=True):
+    """O6: removes, adds and replaces members, if the group's `classic_index` is `previous`."""
+
+    leader_epoch: Epoch
+    group: GroupId
+    previous: Index
+    generation: Generation
+    removed: Annotated[list[MemberId], Meta(max_length=MAX_GROUP_MEMBERS)]
+    members: Annotated[list[StoredMember], Meta(max_length=MAX_GROUP_MEMBERS)]
+    time_ms: TimeMs
+
+
+class KafkaOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """One partition of a `KafkaCommit`. A negative offset deletes the committed one."""
+
+    topic_id: TopicId
+    partition: Number
+    offset: Int64
+    leader_epoch: RecordEpoch = -1
+    metadata: OffsetText = b""
+
+
+COMMIT_NUMBER_BITS = 42
+
+
+class KafkaCommit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """O9. The coordinator numbers commits in order of arrival. `generation` is the short epoch of a KIP-848 member,
+    and negative for a client that is not a member."""
+
+    leader_epoch: Epoch
+    number: Annotated[int, Meta(ge=0, lt=2**COMMIT_NUMBER_BITS)]
+    group: GroupId
+    member: OptionalMemberId
+    instance: InstanceId | None
+    generation: Int32
+    time_ms: TimeMs
+    offsets: Annotated[list[KafkaOffset], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
+
+
+class CommitKafkaOffsets(msgspec.Struct, frozen=True, tag="commit-kafka-offsets", forbid_unknown_fields=True):
+    """O9: like `CommitOffsets`, for Kafka clients."""
+
+    commits: Annotated[list[KafkaCommit], Meta(max_length=MAX_COMMIT_ENTRIES)]
+
+
+class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_unknown_fields=True):
+    """Deletes offsets even if the group has members, except those committed after the Raft index `seen`."""
+
+    group: GroupId
+    partitions: Assigned
+    seen: Index
+    time_ms: TimeMs
+
+
 GroupCommand: TypeAlias = (
     CreateOffsetsTopic
     | JoinGroup
@@ -176,4 +251,7 @@ GroupCommand: TypeAlias = (
     | CommitOffsets
     | ResetOffsets
     | ExpireOffsets
+    | SetClassicGroup
+    | CommitKafkaOffsets
+    | DeleteOffsets
 )

@@ -94,6 +94,8 @@ class GroupDraft:
         self._deleted_topics = self._base.deleted_topics
         self.member_count = len(self._base.members)
         self.configs = self._base.configs
+        self.classic = self._base.classic
+        self.classic_index = self._base.classic_index
         self._emptied_ms = self._base.emptied_ms
 
     # -- members --------------------------------------------------------------------------------------------
@@ -195,7 +197,7 @@ class GroupDraft:
         """The group as it is now; the one before when nothing has changed, None when it has vanished (O4)."""
         base = self._base
         unchanged = self.configs is base.configs and self._deleted_topics is base.deleted_topics
-        if unchanged and not self._members and not self._offsets:
+        if unchanged and self.classic_index == base.classic_index and not self._members and not self._offsets:
             return self.before
         after = GroupState(
             base.members.changed(self._members),
@@ -205,5 +207,7 @@ class GroupDraft:
             self.configs,
             self._emptied_ms,
             self._deleted_topics,
+            self.classic,
+            self.classic_index,
         )
         return after if len(after.members) or len(after.offsets) or len(after.deleted_topics) else None

@@ -9,10 +9,11 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.image.group_configs import ASSIGNOR, MAX_MEMBERS, checked_group_configs, number_of
-from flyq.metadata.image.group_image import GroupsImage, MemberState, OffsetsPartition, PartitionKey
+from flyq.metadata.image.group_image import GroupsImage, KafkaMember, MemberState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     GroupFull,
+    InconsistentGroupProtocol,
     InvalidConfig,
     InvalidRequest,
     MetadataConflict,
@@ -22,6 +23,7 @@ from flyq.model.errors import (
     UnknownMember,
     UnreleasedInstance,
 )
+from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.names import group_text
 
 
@@ -30,6 +32,12 @@ def groups_of(image: MetadataImage) -> GroupsImage:
     if image.groups is None:
         raise NotReady("consumer groups are not initialized yet: __consumer_offsets does not exist")
     return image.groups
+
+
+def check_kafka_level(image: MetadataImage) -> None:
+    """Raise `InvalidRequest` while older brokers would reject the commands of Kafka clients (M9)."""
+    if image.feature_level < KAFKA_LEVEL:
+        raise InvalidRequest(f"groups of Kafka clients need feature level {KAFKA_LEVEL}; upgrade all brokers")
 
 
 def coordinated(partition: OffsetsPartition, leader_epoch: int, index: int) -> PartitionDraft:
@@ -49,6 +57,13 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     partition = groups_of(image).partition_of(command.group)
     draft = coordinated(partition, command.leader_epoch, index)
     group = draft.group(command.group)
+    if command.subscription is not None:
+        check_kafka_level(image)
+    if group.classic is not None and group.member_count:
+        # Older native clients would retry an error code that they do not know.
+        error = InvalidRequest if command.subscription is None else InconsistentGroupProtocol
+        raise error("the group has members that use Kafka's classic protocol; stop them or use another group")
+    group.classic, group.classic_index = None, 0
     known = group.member(command.member)
     if known is not None:
         return (), Reply({"epoch": known.epoch})
@@ -71,6 +86,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
             command.instance,
             command.client_id,
             command.host,
+            kafka=None if command.subscription is None else KafkaMember(index, command.subscription),
         )
     )
     return draft.record(), Reply({"epoch": index})
@@ -118,7 +134,12 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
             raise InvalidRequest(f"partition {key[0]}/{key[1]} is listed twice")
         assigned[key] = member.assigned.get(key, index)
     topics = member.topics if command.topics is None else _shared_topics(group, tuple(sorted(set(command.topics))))
-    group.set_member(msgspec.structs.replace(member, epoch=index, assigned=assigned, topics=topics))
+    kafka = member.kafka
+    if command.subscription is not None:
+        if kafka is None:
+            raise InvalidRequest(f"member {command.member.hex()} is not a Kafka client")
+        kafka = KafkaMember(kafka.joined, command.subscription)
+    group.set_member(msgspec.structs.replace(member, epoch=index, assigned=assigned, topics=topics, kafka=kafka))
     return draft.record(), Reply({"epoch": index})
 
 
@@ -127,7 +148,7 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
-    if member is None:
+    if member is None or command.joined != (member.kafka.joined if member.kafka else None):
         raise UnknownMember(f"the group has no member {command.member.hex()}")
     if not command.away:
         group.remove_member(member, command.time_ms)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
 from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
     CommittedOffset,
     DeleteGroup,
     ExpireOffsets,
+    KafkaCommit,
     OffsetReset,
     ResetOffsets,
 )
@@ -35,21 +39,33 @@ from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.names import group_text
 
+C = TypeVar("C", Commit, KafkaCommit)
+
 
 def commit_offsets(image: MetadataImage, index: int, command: CommitOffsets) -> Decision:
     """O1. The reply tells for each commit and partition `[code, index of the entry that is there now]`."""
+    return apply_commits(image, index, command.commits, _commit)
+
+
+def apply_commits(
+    image: MetadataImage,
+    index: int,
+    commits: Sequence[C],
+    apply: Callable[[MetadataImage, PartitionDraft, GroupDraft, C, Any], tuple[int, int]],
+) -> Decision:
+    """Call `apply` for every offset of every commit."""
     groups = groups_of(image)
-    if sum(len(commit.offsets) for commit in command.commits) > MAX_COMMIT_ENTRIES:
+    if sum(len(commit.offsets) for commit in commits) > MAX_COMMIT_ENTRIES:
         raise InvalidRequest(f"a command can commit at most {MAX_COMMIT_ENTRIES} offsets")
     drafts: dict[int, PartitionDraft] = {}
     results = []
-    for commit in command.commits:
+    for commit in commits:
         partition = groups.partition_of(commit.group)
         draft = drafts.get(partition.number)
         if draft is None:
             draft = drafts[partition.number] = PartitionDraft(partition, index)
         group = draft.group(commit.group)
-        results.append([_commit(image, draft, group, commit, wanted) for wanted in commit.offsets])
+        results.append([apply(image, draft, group, commit, wanted) for wanted in commit.offsets])
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record()]
     return tuple(records), Reply({"results": results})
 
@@ -62,7 +78,7 @@ def _commit(
     there = current.index if current is not None else 0
     if current is not None and current.member == commit.member and current.seq >= commit.seq:
         return OK_CODE, there  # a retry: done, or overtaken by the same member's newer one
-    code = _missing(image, key) or (
+    code = missing_partition(image, key) or (
         _refused_member(group, commit, key)
         if wanted.previous is None
         else _refused_nonmember(image, group, commit, wanted.previous, current)
@@ -86,7 +102,7 @@ def _commit(
     return OK_CODE, draft.index
 
 
-def _missing(image: MetadataImage, key: tuple[int, int]) -> int:
+def missing_partition(image: MetadataImage, key: tuple[int, int]) -> int:
     if image.topic_by_id(key[0]) is None:
         return UnknownTopicId.code
     return UnknownPartition.code if image.partition(PartitionId(*key)) is None else OK_CODE
@@ -146,7 +162,7 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
     if reset.offset is None:
         group.erase(key, time_ms)
         return
-    if code := _missing(image, key):
+    if code := missing_partition(image, key):
         kind = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
         raise kind(f"partition {key[0]}/{key[1]} does not exist")
     group.write(

@@ -13,8 +13,8 @@ from flyq.metadata.image.group_image import GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record
 from flyq.model.errors import GroupFull, InvalidRequest
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
-from flyq.model.ids import START_MEMBER
+from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
+from flyq.model.ids import KAFKA_MEMBER, START_MEMBER
 
 MAX_START_OFFSETS = 100_000
 """Of one command. More would stall every broker and could use up the space of all groups."""
@@ -43,7 +43,7 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
         time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)
 
-    return _change_groups(image, index, lambda group: _consumes(group, topic), change, total - len(topic.partitions))
+    return _change_groups(image, index, lambda group: _needs_start_offsets(image, group, topic), change, total - len(topic.partitions))
 
 
 def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: int) -> tuple[Record, ...]:
@@ -52,7 +52,7 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
         for key in sorted(group.keys_of_topic(topic.topic_id)):
             group.erase(key, time_ms)
-        if image.feature_level >= START_OFFSETS_LEVEL:
+        if image.feature_level >= START_OFFSETS_LEVEL and group.before and _needs_start_offsets(image, group.before, topic):
             group.set_deleted_topic(topic.name, (topic.topic_id, time_ms))
 
     return _change_groups(image, index, lambda group: _consumes(group, topic), change)
@@ -61,6 +61,12 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
 def _consumes(group: GroupState, topic: TopicState) -> bool:
     """Subscribing is not enough: a group that never commits would return to its start offsets on every restart."""
     return any(key[0] == topic.topic_id for key in group.offsets)
+
+
+def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicState) -> bool:
+    """Kafka clients expect `auto.offset.reset` to decide where they start, so their commits do not count."""
+    ignored = KAFKA_MEMBER if image.feature_level >= KAFKA_LEVEL else None
+    return any(key[0] == topic.topic_id and entry.member != ignored for key, entry in group.offsets.items())
 
 
 def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
+from flyq.model.messages.group import SHORT_EPOCHS, Generation, Subscription, short_epoch
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
@@ -39,6 +40,20 @@ class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
     log_offset: int
 
 
+class KafkaMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The additional state of a KIP-848 member (O8). `joined` is its first epoch: Kafka clients reuse member ids."""
+
+    joined: int
+    subscription: Subscription
+
+
+class ClassicMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The opaque data of a classic member: (name, metadata) of each protocol by preference, and its assignment."""
+
+    protocols: tuple[tuple[bytes, bytes], ...]
+    assignment: bytes = b""
+
+
 class MemberState(msgspec.Struct, frozen=True):
     """A member (O4). `assigned`: partition -> the member epoch since which it may commit there. `away`: a static
     member that left with -2; it may not commit, and only a member of the same instance takes its place. `session_ms`
@@ -54,6 +69,14 @@ class MemberState(msgspec.Struct, frozen=True):
     client_id: str = ""
     host: str = ""
     away: bool = False
+    kafka: KafkaMember | None = None
+    classic: ClassicMember | None = None
+    """If set, `epoch`, `assigned` and `topics` are unused."""
+
+    def resolve_epoch(self, short: int) -> int | None:
+        """Return the epoch of this KIP-848 member for which `short_epoch` is `short`, if it can have had one."""
+        epoch = self.epoch - (short_epoch(self.epoch) - short) % SHORT_EPOCHS
+        return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
 
 
 NO_MEMBERS: PersistentMap[bytes, MemberState] = PersistentMap()
@@ -76,6 +99,10 @@ class GroupState(msgspec.Struct, frozen=True):
     configs: Mapping[str, str] = NO_CONFIGS
     emptied_ms: int = 0
     deleted_topics: PersistentMap[str, tuple[int, int]] = NO_DELETED_TOPICS
+    classic: Generation | None = None
+    """Set if the current or last members use the classic protocol."""
+    classic_index: int = 0
+    """The Raft index of the last `set-classic-group`."""
 
     def subscribes_to(self, topic: str) -> bool:
         """Whether any member subscribes to the topic."""
@@ -132,7 +159,13 @@ def entry_cost(entry: OffsetEntry) -> int:
 def member_cost(member: MemberState) -> int:
     """Bytes that one member is counted as."""
     names = len(member.member_id) + len(member.instance or b"") + len(member.client_id) + len(member.host)
-    return 1_000 + 2 * names + 250 * len(member.assigned) + sum(80 + len(topic) for topic in member.topics)
+    cost = 1_000 + 2 * names + 250 * len(member.assigned) + sum(80 + len(topic) for topic in member.topics)
+    if member.kafka is not None:
+        subscription = member.kafka.subscription
+        cost += len(subscription.pattern) + sum(80 + len(topic) for topic in subscription.topics)
+    if member.classic is not None:
+        cost += len(member.classic.assignment) + sum(120 + len(n) + len(data) for n, data in member.classic.protocols)
+    return cost
 
 
 def group_cost(group_id: bytes, group: GroupState) -> int:

@@ -9,6 +9,13 @@ member    = [id, epoch, [[topic_id, partition, since] ...], [topic ...], rebalan
              instance or null, client_id, host, away]
 entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, member, seq, index, log_offset]
 tombstone = [group, topic_id, partition, log_offset, time_ms]
+
+At feature level 5, a classic group continues with [deleted ...], generation and classic_index, and a member that is a
+Kafka client with kafka and classic, one of which is null:
+
+generation = [number, phase, protocol type, protocol, leader]
+kafka      = [joined, [[topic ...], pattern]]
+classic    = [[[protocol, metadata] ...], assignment]
 """
 
 from __future__ import annotations
@@ -25,6 +32,8 @@ from flyq.metadata.image.group_image import (
     NO_NAMES,
     NO_OFFSETS,
     NO_OWNERS,
+    ClassicMember,
+    KafkaMember,
     GroupsImage,
     GroupState,
     MemberState,
@@ -36,6 +45,7 @@ from flyq.metadata.image.group_image import (
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model.errors import CorruptState
+from flyq.model.messages.group import Generation
 
 
 class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -51,6 +61,8 @@ class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     client_id: str
     host: str
     away: bool
+    kafka: KafkaMember | None = None
+    classic: ClassicMember | None = None
 
 
 EntryRow = tuple[int, int, int, int, bytes, int, bytes, int, int, int]
@@ -65,6 +77,8 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     members: list[MemberRow]
     offsets: list[EntryRow]
     deleted_topics: list[tuple[str, int, int]] = []
+    classic: Generation | None = None
+    classic_index: int = 0
 
 
 class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -118,6 +132,7 @@ def _group_fields(group_id: bytes, group: GroupState) -> list[Any]:
             m.client_id,
             m.host,
             m.away,
+            *(_plain((m.kafka, m.classic)) if m.kafka or m.classic else ()),
         ]
         for _, m in sorted(group.members.items(), key=_first)
     ]
@@ -127,7 +142,13 @@ def _group_fields(group_id: bytes, group: GroupState) -> list[Any]:
     ]
     fields = [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
     deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
+    if group.classic is not None:
+        return [*fields, deleted, _plain(group.classic), group.classic_index]
     return [*fields, deleted] if deleted else fields
+
+
+def _plain(value: object) -> Any:
+    return msgspec.to_builtins(value, builtin_types=(bytes,))
 
 
 def groups_from(row: GroupsRow) -> GroupsImage:
@@ -182,6 +203,8 @@ def _group(row: GroupRow) -> GroupState:
             found.client_id,
             found.host,
             found.away,
+            found.kafka,
+            found.classic,
         )
         if owners.keys() & assigned.keys() or found.instance in instances:
             raise CorruptState("the metadata snapshot assigns a partition or instance id to two members")
@@ -204,4 +227,6 @@ def _group(row: GroupRow) -> GroupState:
         row.configs or NO_CONFIGS,
         row.emptied_ms,
         PersistentMap(deleted.items()) if deleted else NO_DELETED_TOPICS,
+        row.classic,
+        row.classic_index,
     )

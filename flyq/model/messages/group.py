@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
-from msgspec import Meta, field
+from msgspec import Meta, Struct, field
 
 from flyq.model.limits import (
     MAX_ASSIGNED_PARTITIONS,
     MAX_GROUP_ID,
     MAX_INSTANCE_ID,
+    MAX_KAFKA_SUBSCRIBED_TOPICS,
     MAX_MEMBER_ID,
+    MAX_TOPIC_PATTERN,
     MAX_SUBSCRIBED_TOPICS,
 )
 from flyq.model.messages.core import Epoch, Id, Message, Millis, Name, Number, Result
@@ -24,6 +26,35 @@ ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
 GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
+InstanceId = Annotated[bytes, Meta(min_length=1, max_length=MAX_INSTANCE_ID)]
+OptionalMemberId = Annotated[bytes, Meta(max_length=MAX_MEMBER_ID)]
+ProtocolName = Annotated[bytes, Meta(max_length=255)]
+TopicPattern = Annotated[bytes, Meta(max_length=MAX_TOPIC_PATTERN)]
+Phase = Literal["empty", "joining", "syncing", "stable"]
+
+SHORT_EPOCHS = 2**31 - 1
+
+
+def short_epoch(epoch: int) -> int:
+    """Map a member epoch, which is a Raft index, to the positive 32-bit integers of the Kafka protocol."""
+    return epoch % SHORT_EPOCHS + 1
+
+
+class Subscription(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """What a KIP-848 member subscribes to: topic names, and a regular expression unless it is empty."""
+
+    topics: Annotated[tuple[Name, ...], Meta(max_length=MAX_KAFKA_SUBSCRIBED_TOPICS)] = ()
+    pattern: TopicPattern = b""
+
+
+class Generation(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The state of a classic group apart from its members (O6)."""
+
+    number: Number = 0
+    phase: Phase = "empty"
+    protocol_type: ProtocolName = b""
+    protocol: ProtocolName = b""
+    leader: OptionalMemberId = b""
 
 
 class GroupHeartbeatRequest(Message):
@@ -39,7 +70,7 @@ class GroupHeartbeatRequest(Message):
     owned: Partitions = field(default_factory=list)
     topics: Annotated[list[Name], Meta(max_length=MAX_SUBSCRIBED_TOPICS)] | None = None
     rebalance_timeout_ms: Millis = 300_000
-    instance: Annotated[bytes, Meta(min_length=1, max_length=MAX_INSTANCE_ID)] | None = None
+    instance: InstanceId | None = None
     assignor: Name = ""
 
 

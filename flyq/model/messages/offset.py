@@ -19,7 +19,7 @@ from flyq.model.messages.core import (
     PartitionResult,
     Result,
 )
-from flyq.model.messages.group import GroupId, MemberId
+from flyq.model.messages.group import Generation, GroupId, MemberId, Subscription
 
 NO_OFFSET = -1
 """Nothing is committed."""
@@ -124,6 +124,7 @@ class GroupListing(Message):
     members: int = 0
     partitions: int = 0
     coordinator: int = -1
+    classic: Generation | None = None
 
 
 class ListGroupsResponse(Message):
@@ -134,13 +135,14 @@ class ListGroupsResponse(Message):
 
 
 class DescribeGroupsRequest(Message):
-    """Any broker answers."""
+    """Any broker answers. `protocol_data`: return classic members' metadata and assignments without decoding them."""
 
     groups: Groups
+    protocol_data: bool = False
 
 
 class MemberInfo(Message):
-    """`assigned` are (topic id, partition)."""
+    """`assigned` are (topic id, partition). Only Kafka clients have the fields after `away`."""
 
     member: bytes
     epoch: int = 0
@@ -150,6 +152,9 @@ class MemberInfo(Message):
     topics: list[str] = field(default_factory=list)
     assigned: list[tuple[int, int]] = field(default_factory=list)
     away: bool = False
+    subscription: Subscription | None = None
+    metadata: bytes = b""
+    assignment: bytes = b""
 
 
 class GroupInfo(Result):
@@ -162,6 +167,7 @@ class GroupInfo(Result):
     configs: Configs = field(default_factory=dict)
     members: list[MemberInfo] = field(default_factory=list)
     offsets: list[CommittedPartition] = field(default_factory=list)
+    classic: Generation | None = None
 
 
 class DescribeGroupsResponse(Message):

@@ -14,7 +14,10 @@ from flyq.groups.assignors import ASSIGNORS
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import ASSIGNOR
-from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetsPartition
+from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetsPartition
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.messages.group import Generation
+from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages.core import error_fields
@@ -45,6 +48,8 @@ def state_of(group: GroupState) -> str:
     """`stable`, `rebalancing` (a member has nothing yet though others have, or has left for a while), or `empty`."""
     if not len(group.members):
         return "empty"
+    if group.classic is not None:
+        return "stable" if group.classic.phase == "stable" else "rebalancing"
     waiting = any(member.away or not member.assigned for member in group.members.values())
     return "rebalancing" if waiting and not len(group.owners) else "stable"
 
@@ -73,7 +78,7 @@ def _listing(groups: GroupsImage, group_id: bytes) -> GroupListing:
     partition = groups.partition_of(group_id)
     group = partition.groups[group_id]
     coordinator = -1 if partition.coordinator is None else partition.coordinator
-    return GroupListing(group_id, state_of(group), len(group.members), len(group.offsets), coordinator)
+    return GroupListing(group_id, state_of(group), len(group.members), len(group.offsets), coordinator, group.classic)
 
 
 class DescribeGroupsHandler:
@@ -86,15 +91,17 @@ class DescribeGroupsHandler:
         """One description, or error, a group."""
         message = cast(DescribeGroupsRequest, request.message)
         await self._context.consensus.barrier()
-        groups, left = self._context.image().groups, SHOWN_OFFSETS
+        image = self._context.image()
+        groups, left = image.groups, SHOWN_OFFSETS
         found = []
         for group_id in message.groups:
             group = groups.group(group_id) if groups is not None else None
             if groups is None or group is None:
                 found.append(GroupInfo(group=group_id, **error_fields(_unknown(group_id))))
                 continue
-            found.append(_described(groups.partition_of(group_id), group_id, group))
-            left -= len(group.offsets) + len(group.owners)
+            members = [_member(image, group.classic, m, message.protocol_data) for m in group.members.values()]
+            found.append(_described(groups.partition_of(group_id), group_id, group, members))
+            left -= len(group.offsets) + sum(len(member.assigned) for member in members)
             if left < 0:
                 break
         return Reply(DescribeGroupsResponse(found))
@@ -104,20 +111,34 @@ def _unknown(group_id: bytes) -> UnknownGroup:
     return UnknownGroup(f"there is no group {group_text(group_id):.300}: it has neither members nor committed offsets")
 
 
-def _described(partition: OffsetsPartition, group_id: bytes, group: GroupState) -> GroupInfo:
-    members = [
-        MemberInfo(
-            member.member_id,
-            member.epoch,
-            member.client_id,
-            member.host,
-            member.instance,
-            list(member.topics),
-            sorted(member.assigned),
-            member.away,
-        )
-        for member in group.members.values()
-    ]
+def _member(image: MetadataImage, classic: Generation | None, member: MemberState, protocol_data: bool) -> MemberInfo:
+    info = MemberInfo(
+        member.member_id,
+        member.epoch,
+        member.client_id,
+        member.host,
+        member.instance,
+        list(member.topics),
+        sorted(member.assigned),
+        member.away,
+        member.kafka.subscription if member.kafka else None,
+    )
+    if classic is None or member.classic is None:
+        return info
+    info.epoch = classic.number
+    metadata = dict(member.classic.protocols).get(classic.protocol, member.classic.protocols[0][1])
+    if protocol_data:
+        info.metadata, info.assignment = metadata, member.classic.assignment
+    elif classic.protocol_type == CONSUMER:
+        info.topics = decode_subscription(metadata) or []
+        for name, numbers in decode_assignment(member.classic.assignment).items():
+            if (topic := image.topic(name)) is not None:
+                info.assigned += [(topic.topic_id, n) for n in set(numbers) if 0 <= n < len(topic.partitions)]
+        info.assigned.sort()
+    return info
+
+
+def _described(partition: OffsetsPartition, group_id: bytes, group: GroupState, members: list[MemberInfo]) -> GroupInfo:
     return GroupInfo(
         group=group_id,
         state=state_of(group),
@@ -126,6 +147,7 @@ def _described(partition: OffsetsPartition, group_id: bytes, group: GroupState) 
         configs=dict(group.configs),
         members=sorted(members, key=lambda member: member.member),
         offsets=[committed(key, group.offsets.get(key)) for key in sorted(group.offsets)],
+        classic=group.classic,
     )
 
 
@@ -165,7 +187,7 @@ class ResetOffsetsHandler:
     async def __call__(self, request: ServiceRequest) -> Reply:
         """Raises `GroupHasMembers`, `OffsetConflict`, `UnknownTopicId`, `UnknownPartition`."""
         message = cast(ResetOffsetsRequest, request.message)
-        partition = (await self._directory.groups()).partition_of(message.group)
+        partition = (await self._directory.groups_for(message.partitions)).partition_of(message.group)
         resets = [
             OffsetReset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.expected)
             for p in message.partitions

@@ -1,0 +1,134 @@
+"""Membership in classic groups (O6, O7) and by KIP-848 heartbeats (O8)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import cast
+
+from flyq.broker.services.authorizer import RequestAuthorizer
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.groups import GroupDirectory
+from flyq.groups.members import KafkaHeartbeat
+from flyq.metadata.image.group_image import GroupState
+from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidRequest, UnknownMember
+from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
+from flyq.model.messages.core import Result, error_fields
+from flyq.model.messages.group import JOIN, LEAVE, Subscription, short_epoch
+from flyq.model.messages.kafka_group import (
+    ClassicHeartbeatRequest,
+    ConsumerHeartbeatRequest,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    SyncGroupRequest,
+)
+from flyq.model.names import check_topic_name
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import Operation, ResourceKind
+
+NEW_PATTERN_SECONDS = 5.0
+KNOWN_PATTERN_SECONDS = 0.3
+"""After this long a member keeps its topics for now, so that the patterns of others cannot end its session."""
+
+
+class ClassicGroupHandlers:
+    """Passes requests to the classic coordinator."""
+
+    def __init__(self, directory: GroupDirectory) -> None:
+        self._directory = directory
+
+    async def join(self, request: ServiceRequest) -> Reply:
+        """Wait for the next generation, which can take the rebalance timeout."""
+        await self._directory.kafka_groups()
+        message, peer = cast(JoinGroupRequest, request.message), request.peer
+        return Reply(await self._directory.driver.join(message, peer.client_id, peer.remote))
+
+    async def sync(self, request: ServiceRequest) -> Reply:
+        """Wait for the leader's assignment."""
+        return Reply(await self._directory.driver.sync(cast(SyncGroupRequest, request.message)))
+
+    def heartbeat(self, request: ServiceRequest) -> Reply:
+        """Extend the member's session."""
+        self._directory.driver.classic_heartbeat(cast(ClassicHeartbeatRequest, request.message))
+        return Reply(Result())
+
+    async def leave(self, request: ServiceRequest) -> Reply:
+        """Remove classic members. Kafka's administration tools remove KIP-848 members this way too."""
+        message = cast(LeaveGroupRequest, request.message)
+        partition = (await self._directory.groups()).partition_of(message.group)
+        self._directory.check_here(partition, request)
+        group = partition.groups.get(message.group)
+        if group is None or group.classic is not None:
+            return Reply(await self._directory.driver.leave(message))
+        return Reply(LeaveGroupResponse([await self._evict(message.group, group, *each) for each in message.members]))
+
+    async def _evict(self, group_id: bytes, group: GroupState, member_id: bytes, instance: bytes | None) -> Result:
+        member = group.members.get(member_id if instance is None else group.instances.get(instance, b""))
+        if member is None or member.kafka is None:
+            return Result(**error_fields(UnknownMember()))
+        if member_id and member_id != member.member_id:
+            return Result(**error_fields(FencedInstance()))
+        return await self._directory.driver.heartbeat(KafkaHeartbeat(group_id, member.member_id, LEAVE, 0), "", "")
+
+
+class ConsumerHeartbeatHandler:
+    """Resolves a KIP-848 member's subscription to topics, and passes the heartbeat to the coordinator."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
+        self._context = context
+        self._directory = directory
+        self._authorizer = authorizer
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """The coordinator's errors are in the response. Raises `NotAuthorized` and `InvalidPattern`."""
+        message = cast(ConsumerHeartbeatRequest, request.message)
+        self._directory.check_here((await self._directory.kafka_groups()).partition_of(message.group), request)
+        driver = self._directory.driver
+        beat = KafkaHeartbeat(
+            message.group,
+            message.member,
+            message.epoch,
+            0,
+            owned=message.owned or [],
+            reports_owned=message.owned is not None,
+            rebalance_timeout_ms=message.rebalance_timeout_ms,
+            instance=message.instance,
+            assignor=message.assignor,
+        )
+        known = Subscription() if message.epoch == JOIN else driver.coordinator.subscription(beat.group, beat.member)
+        if known is not None and message.epoch >= 0:
+            beat.subscription = Subscription(
+                known.topics if message.topics is None else _valid_names(message.topics),
+                known.pattern if message.pattern is None else message.pattern,
+            )
+            beat.topics = await self._resolve(request, beat.subscription, changed=beat.subscription != known)
+        response = await driver.heartbeat(beat, request.peer.client_id, request.peer.remote)
+        if response.epoch > 0:
+            response.epoch = short_epoch(response.epoch)
+        return Reply(response)
+
+    async def _resolve(self, request: ServiceRequest, subscription: Subscription, *, changed: bool) -> list[str] | None:
+        needs = ((Operation.READ, ResourceKind.TOPIC, name) for name in subscription.topics)
+        self._authorizer.require("consumer_heartbeat", request, needs)
+        topics = set(subscription.topics)
+        if subscription.pattern:
+            timeout = NEW_PATTERN_SECONDS if changed else KNOWN_PATTERN_SECONDS
+            try:
+                names = await self._directory.driver.patterns.match(subscription.pattern, self._context.image().topics, timeout)
+            except BrokerBusy:
+                if changed:
+                    raise
+                return None
+            topics.update(n for n in names if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, n))
+        if len(topics) > MAX_KAFKA_SUBSCRIBED_TOPICS:
+            raise InvalidRequest(f"a member can subscribe to at most {MAX_KAFKA_SUBSCRIBED_TOPICS} topics, not {len(topics)}")
+        return sorted(topics)
+
+
+def _valid_names(names: list[str]) -> tuple[str, ...]:
+    """Kafka treats an invalid name like any other topic that does not exist."""
+    valid = set()
+    for name in names:
+        with suppress(InvalidName):
+            valid.add(check_topic_name(name))
+    return tuple(sorted(valid))

@@ -1,0 +1,124 @@
+"""Commits, reads and deletes offsets by topic name, with Kafka's rules (O9)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import cast
+
+from msgspec.structs import replace
+
+from flyq.broker.services.authorizer import RequestAuthorizer
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.groups import GroupDirectory
+from flyq.broker.services.proposer import Proposer
+from flyq.groups.classic.consumer_protocol import CONSUMER, decode_subscription
+from flyq.groups.commits import ENTRY_BYTES, MOST_BYTES
+from flyq.metadata.commands.group_commands import DeleteOffsets, KafkaCommit, KafkaOffset
+from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import GroupHasMembers, GroupSubscribedToTopic, OffsetMetadataTooLarge, UnknownGroup, UnknownPartition, error_from_code
+from flyq.model.limits import MAX_OFFSET_METADATA
+from flyq.model.messages.kafka_group import DeleteOffsetsRequest, KafkaCommitRequest, KafkaOffsetsRequest, NamedOffset, NamedOffsetsResponse
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import ResourceKind
+
+TIMEOUT_SECONDS = 5.0
+"""Kafka's `offsets.commit.timeout.ms`; its requests carry no timeout."""
+
+
+class KafkaOffsetHandlers:
+    """Each handler returns one result per partition, and raises the errors that concern the whole group."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
+        self._context = context
+        self._directory = directory
+        self._authorizer = authorizer
+        self._proposer = Proposer(context)
+
+    async def commit(self, request: ServiceRequest) -> Reply:
+        """Commit offsets. Only the coordinator accepts them."""
+        message, driver = cast(KafkaCommitRequest, request.message), self._directory.driver
+        number = next(driver.commit_numbers)  # before any wait, so that pipelined commits keep their order
+        partition = (await self._directory.kafka_groups()).partition_of(message.group)
+        self._directory.check_here(partition, request)
+        image = self._context.image()
+        if not all(_key(image, item) for item in message.partitions):
+            image = await self._latest_image()
+        keys = [_key(image, item) for item in message.partitions]
+        codes: dict[PartitionKey | None, int] = {None: UnknownPartition.code}
+        offsets = []
+        for key, item in dict(zip(keys, message.partitions, strict=True)).items():
+            if key is not None and len(item.metadata) > MAX_OFFSET_METADATA:
+                codes[key] = OffsetMetadataTooLarge.code
+            elif key is not None:
+                offsets.append(KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata))
+        sender = (message.group, message.member, message.instance, message.generation)
+        for part in _parts(offsets):
+            commit = KafkaCommit(partition.leader_epoch, number, *sender, self._context.wall_ms(), part)
+            outcomes = await driver.commit(commit, lambda done: done.outcomes, TIMEOUT_SECONDS)
+            for offset, outcome in zip(part, outcomes, strict=True):
+                codes[offset.topic_id, offset.partition] = outcome.error.code if outcome.error else 0
+        results = [replace(item, error=codes[key]) for key, item in zip(keys, message.partitions, strict=True)]
+        return Reply(NamedOffsetsResponse(results))
+
+    async def fetch(self, request: ServiceRequest) -> Reply:
+        """Read offsets (O2). A group or partition that does not exist has none."""
+        message, image = cast(KafkaOffsetsRequest, request.message), await self._latest_image()
+        group = image.groups.group(message.group) if image.groups is not None else None
+        offsets, wanted = group.offsets if group is not None else NO_OFFSETS, message.partitions
+        if wanted is None:
+            wanted = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in sorted(offsets)]
+            wanted = [w for w in wanted if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, w.topic)]
+        results = []
+        for item in wanted:
+            result = NamedOffset(topic=item.topic, partition=item.partition)
+            if (key := _key(image, item)) is not None and (entry := offsets.get(key)) is not None:
+                result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
+            results.append(result)
+        return Reply(NamedOffsetsResponse(results))
+
+    async def delete(self, request: ServiceRequest) -> Reply:
+        """Delete the offsets of topics that no member subscribes to."""
+        await self._directory.kafka_groups()
+        message, image = cast(DeleteOffsetsRequest, request.message), await self._latest_image()
+        group = image.groups.group(message.group) if image.groups is not None else None
+        if group is None:
+            raise UnknownGroup
+        subscribed, keys, results = _subscribed_topics(group), [], []
+        for item in message.partitions:
+            key = _key(image, item)
+            if key is None or item.topic in subscribed:
+                results.append(replace(item, error=(UnknownPartition if key is None else GroupSubscribedToTopic).code))
+            else:
+                keys.append(key)
+                results.append(item)
+        if keys:
+            command = DeleteOffsets(message.group, keys, image.index, self._context.wall_ms())
+            await self._proposer.propose(command, int(TIMEOUT_SECONDS * 1000))
+        return Reply(NamedOffsetsResponse(results))
+
+    async def _latest_image(self) -> MetadataImage:
+        await self._context.within(asyncio.get_running_loop().time() + TIMEOUT_SECONDS).barrier()
+        return self._context.image()
+
+
+def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
+    topic = image.topic(item.topic)
+    return (topic.topic_id, item.partition) if topic and 0 <= item.partition < len(topic.partitions) else None
+
+
+def _parts(offsets: list[KafkaOffset]) -> Iterator[list[KafkaOffset]]:
+    """Split a commit so that each part fits a command."""
+    step = MOST_BYTES // (ENTRY_BYTES + max((len(offset.metadata) for offset in offsets), default=0))
+    return (offsets[start : start + step] for start in range(0, len(offsets), step))
+
+
+def _subscribed_topics(group: GroupState) -> set[str]:
+    topics = {topic for member in group.members.values() for topic in member.topics}
+    for metadata in {m.classic.protocols[0][1] for m in group.members.values() if m.classic is not None}:
+        names = decode_subscription(metadata) if group.classic and group.classic.protocol_type == CONSUMER else None
+        if names is None:
+            raise GroupHasMembers("the group has members whose subscriptions are unknown; stop them first")
+        topics.update(names)
+    return topics

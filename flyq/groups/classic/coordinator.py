@@ -1,0 +1,258 @@
+"""The coordinator of the classic groups on one broker, without I/O, clock or randomness.
+
+A group changes in memory first. Its responses are held until the metadata has caught up (O6).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from flyq.groups.classic.checkpoint import Checkpoint, restore
+from flyq.groups.classic.group import ClassicGroup, HeldResponse
+from flyq.groups.coordinator import MOST_JOINING, JoinRateLimiter
+from flyq.groups.members import AGAIN_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
+from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
+from flyq.metadata.image.delta import GroupsDelta
+from flyq.metadata.image.group_configs import MAX_MEMBERS, number_of
+from flyq.metadata.image.group_image import GroupState, OffsetsPartition
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import (
+    BrokerBusy,
+    FlyqError,
+    GroupFull,
+    InconsistentGroupProtocol,
+    InvalidRequest,
+    InvalidSessionTimeout,
+    LeaseExpired,
+    NotAvailable,
+    NotCoordinator,
+    RebalanceInProgress,
+    UnknownMember,
+)
+from flyq.model.limits import MAX_CLASSIC_MEMBER_BYTES, MAX_MEMBER_ID, MIB
+from flyq.model.messages.kafka_group import ClassicHeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
+
+MIN_SESSION_MS, MAX_SESSION_MS = 6_000, 1_800_000
+"""Kafka's default bounds."""
+STORE_TIMEOUT_SECONDS = 5.0
+"""Held responses fail after this long, so that clients look for another coordinator."""
+MAX_UNSTORED_BYTES = 32 * MIB
+"""Member data, of all groups, that the limit on group state does not cover yet."""
+
+
+@dataclass(slots=True)
+class _Entry:
+    group_id: bytes
+    leader_epoch: int
+    group: ClassicGroup
+    checkpoint: Checkpoint | None = None
+    stored_index: int = 0
+    due: float = 0.0
+
+
+class ClassicCoordinator:
+    """A request raises `FlyqError`, or its response comes from `take`. `unique_id` returns a new UUID as text."""
+
+    def __init__(self, broker_id: int, image: MetadataImage, moment: Moment, unique_id: Callable[[], bytes]) -> None:
+        self._me = broker_id
+        self._image = image
+        self._unique_id = unique_id
+        self._entries: dict[bytes, _Entry] = {}
+        self._unstored: Counter[bytes] = Counter()
+        self._join_limiter = JoinRateLimiter()
+        self._out: list[Output] = []
+        self.rebalances: Counter[bytes] = Counter()
+        self.metadata(image, GroupsDelta((), (), (), restored=True), moment)
+
+    def take(self) -> list[Output]:
+        """Return the responses and proposals since the last call."""
+        out, self._out = self._out, []
+        return out
+
+    # -- requests -------------------------------------------------------------------------------------------
+
+    def join(self, token: Token, request: JoinGroupRequest, moment: Moment, client_id: str = "", host: str = "") -> None:
+        """Handle JoinGroup."""
+        self.check(request.group, moment)
+        state = self._state(request.group)
+        size = sum(len(metadata) for _, metadata in request.protocols)
+        if not MIN_SESSION_MS <= request.session_ms <= MAX_SESSION_MS:
+            raise InvalidSessionTimeout(f"the session timeout must be from {MIN_SESSION_MS} to {MAX_SESSION_MS} ms")
+        if size > MAX_CLASSIC_MEMBER_BYTES:
+            raise InvalidRequest(f"a member's metadata can have at most {MAX_CLASSIC_MEMBER_BYTES} bytes, not {size}")
+        if state.classic is None and len(state.members):
+            raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
+        if not request.member and not self._join_limiter.may_join(request.group, moment.now):
+            raise BrokerBusy("too many members are joining; retry with backoff")
+        self._reserve(request.group, size)
+        client_id = printable(client_id)
+        member = StoredMember(
+            request.member or self._new_member_id(request.instance or client_id.encode()),
+            request.instance,
+            client_id,
+            printable(host),
+            request.session_ms,
+            request.rebalance_timeout_ms,
+            request.protocols,
+        )
+        entry = self._entry(request.group, moment)
+        entry.due = 0.0
+        entry.group.join(token, request, member, number_of(state.configs, MAX_MEMBERS), moment.now)
+        self._store(entry, moment)
+
+    def sync(self, token: Token, request: SyncGroupRequest, moment: Moment) -> None:
+        """Handle SyncGroup."""
+        entry = self._active(request.group, moment)
+        self._reserve(request.group, sum(len(assignment) for _, assignment in request.assignments))
+        entry.due = 0.0
+        entry.group.sync(token, request, moment.now)
+        if entry.group.responses:
+            self._store(entry, moment)
+
+    def heartbeat(self, request: ClassicHeartbeatRequest, moment: Moment) -> None:
+        """Handle Heartbeat, which has succeeded if this returns."""
+        self._active(request.group, moment).group.heartbeat(request, moment.now)
+
+    def leave(self, token: Token, request: LeaveGroupRequest, moment: Moment) -> None:
+        """Handle LeaveGroup."""
+        self.check(request.group, moment)
+        entry = self._entry(request.group, moment)
+        entry.due = 0.0
+        entry.group.responses.append(HeldResponse(token, b"", entry.group.leave(request.members, moment.now)))
+        self._store(entry, moment)
+
+    def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
+        """Remove a member for an operator. Returns whether it was one."""
+        entry = self._entries.get(group_id)
+        if entry is None or member_id not in entry.group.members:
+            return False
+        entry.due = 0.0
+        entry.group.leave([(member_id, None)], moment.now)
+        return True
+
+    def check(self, group_id: bytes, moment: Moment) -> None:
+        """Raise `NotCoordinator` or `LeaseExpired` unless this broker may respond to the group's members."""
+        if self._image.groups is None or self._partition(group_id).coordinator != self._me:
+            raise NotCoordinator
+        if not moment.lease:
+            raise LeaseExpired("the coordinator's lease has expired; retry")
+
+    def _active(self, group_id: bytes, moment: Moment) -> _Entry:
+        self.check(group_id, moment)
+        if group_id not in self._entries:
+            raise UnknownMember
+        return self._entries[group_id]
+
+    def _reserve(self, group_id: bytes, size: int) -> None:
+        if len(self._unstored) >= MOST_JOINING or self._unstored.total() > MAX_UNSTORED_BYTES:
+            raise BrokerBusy("too many group changes are waiting to be stored; retry with backoff")
+        self._unstored[group_id] += size
+
+    def _new_member_id(self, prefix: bytes) -> bytes:
+        suffix = b"-" + self._unique_id()
+        return prefix[: MAX_MEMBER_ID - len(suffix)].decode(errors="ignore").encode() + suffix
+
+    # -- metadata and time ----------------------------------------------------------------------------------
+
+    def metadata(self, image: MetadataImage, delta: GroupsDelta, moment: Moment) -> None:
+        """Follow a change of the metadata."""
+        self._image = image
+        if image.groups is None:
+            return
+        partitions = image.groups.partitions
+        changed = [group_id for number, group_id in delta.groups if partitions[number].coordinator == self._me]
+        if delta.restored or delta.coordinators:
+            for old in list(self._entries.values()):
+                if old.leader_epoch != self._partition(old.group_id).leader_epoch:
+                    self._fail(old, lambda _: NotCoordinator("the group's coordinator has changed"), moment)
+                    self._forget(old)
+            changed = sorted({*self._entries, *(g for p in partitions if p.coordinator == self._me for g in p.groups)})
+        for group_id in changed:
+            state, entry = self._state(group_id), self._entries.get(group_id)
+            if entry is None:
+                if state.classic is not None and len(state.members):
+                    self._entry(group_id, moment)
+            elif entry.stored_index != state.classic_index:
+                self._store(entry, moment)
+
+    def refused(self, command: SetClassicGroup, error: FlyqError, moment: Moment) -> None:
+        """Return to the stored state if `command` can never be applied. After other errors it is proposed again."""
+        entry = self._entries.get(command.group)
+        if entry is None or entry.checkpoint is None or entry.checkpoint.in_flight != command:
+            return
+        if not isinstance(error, GroupFull | InconsistentGroupProtocol | InvalidRequest):
+            return
+        affected = {member.member for member in command.members}
+        self._fail(entry, lambda member: error if member in affected else RebalanceInProgress(), moment)
+        before = entry.group.members
+        entry.group, entry.checkpoint, entry.due = restore(self._state(command.group), moment.now), None, 0.0
+        for member_id in before.keys() & entry.group.members.keys():
+            entry.group.members[member_id].expires = before[member_id].expires
+
+    def tick(self, moment: Moment) -> None:
+        """Apply timeouts and repeat proposals. Call it about every 0.1 s."""
+        for entry in [e for e in self._entries.values() if moment.now >= e.due or e.checkpoint is not None]:
+            entry.due = entry.group.tick(moment.now)
+            self._store(entry, moment)
+            if entry.checkpoint is not None and moment.now - entry.checkpoint.created_at > STORE_TIMEOUT_SECONDS:
+                self._fail(entry, lambda _: NotAvailable("the group's state could not be stored in time"), moment)
+
+    def _partition(self, group_id: bytes) -> OffsetsPartition:
+        assert self._image.groups is not None
+        return self._image.groups.partition_of(group_id)
+
+    def _state(self, group_id: bytes) -> GroupState:
+        return self._partition(group_id).groups.get(group_id) or GroupState()
+
+    def _entry(self, group_id: bytes, moment: Moment) -> _Entry:
+        if group_id not in self._entries:
+            group = restore(self._state(group_id), moment.now)
+            self._entries[group_id] = _Entry(group_id, self._partition(group_id).leader_epoch, group)
+        return self._entries[group_id]
+
+    def _forget(self, entry: _Entry) -> None:
+        del self._entries[entry.group_id], self._unstored[entry.group_id], self.rebalances[entry.group_id]
+
+    def _store(self, entry: _Entry, moment: Moment) -> None:
+        """Finish the checkpoint in progress, then start one for whatever has changed since."""
+        if entry.checkpoint is not None and not self._advance(entry, entry.checkpoint, moment):
+            return
+        entry.checkpoint = Checkpoint(entry.group, moment.now)
+        if not self._advance(entry, entry.checkpoint, moment):
+            return
+        entry.checkpoint = None
+        if entry.group.members:
+            del self._unstored[entry.group_id]
+        elif entry.group.issued_ids:
+            self._unstored[entry.group_id] = 0  # still counts as a group that exists only in memory
+        else:
+            self._forget(entry)
+
+    def _advance(self, entry: _Entry, checkpoint: Checkpoint, moment: Moment) -> bool:
+        """Propose the checkpoint's next command. Once it is stored, send its responses and return True."""
+        state, command = self._state(entry.group_id), checkpoint.in_flight
+        entry.stored_index = state.classic_index
+        if command is None or command.previous != state.classic_index:
+            command = checkpoint.next_command(entry.group_id, state, entry.leader_epoch, moment.wall_ms)
+            if command is not None and command.generation.number != (state.classic.number if state.classic else 0):
+                self.rebalances[entry.group_id] += 1
+        elif moment.now - checkpoint.proposed_at < AGAIN_SECONDS:
+            return False
+        if command is not None:
+            checkpoint.in_flight, checkpoint.proposed_at = command, moment.now
+            self._out.append(Propose(("classic", entry.group_id, b""), command))
+            return False
+        for token, member_id, response in checkpoint.responses:
+            self._out.append(MemberResponse(token, response if moment.lease else LeaseExpired()))
+            if member_id in entry.group.members:
+                entry.group.members[member_id].extend_session(moment.now)
+        return True
+
+    def _fail(self, entry: _Entry, error_for: Callable[[bytes], FlyqError], moment: Moment) -> None:
+        entry.group.abort(RebalanceInProgress(), moment.now)
+        entry.due = 0.0
+        for held in (entry.checkpoint.responses if entry.checkpoint else [], entry.group.responses):
+            self._out += [MemberResponse(token, error_for(member_id)) for token, member_id, _ in held]
+            held.clear()

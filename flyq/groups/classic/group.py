@@ -1,0 +1,273 @@
+"""The join and sync phases of one classic group, in memory and without I/O (O7)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from flyq.groups.members import NEVER, NEW_COORDINATOR_SECONDS, Token
+from flyq.metadata.commands.group_commands import StoredMember
+from flyq.model.errors import (
+    FencedInstance,
+    FlyqError,
+    GroupFull,
+    IllegalGeneration,
+    InconsistentGroupProtocol,
+    MemberIdRequired,
+    RebalanceInProgress,
+    UnknownMember,
+)
+from flyq.model.messages.core import Message, Result, error_fields
+from flyq.model.messages.group import SHORT_EPOCHS, Generation
+from flyq.model.messages.kafka_group import (
+    ClassicHeartbeatRequest,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    LeaveGroupResponse,
+    SyncGroupRequest,
+    SyncGroupResponse,
+)
+
+INITIAL_DELAY_SECONDS = 0.3
+"""The first rebalance waits this long after each join, so that consumers that start together share it."""
+ISSUED_ID_SECONDS = 6.0
+"""How long an id from `MemberIdRequired` stays valid. Clients use it at once, and a rebalance waits for them."""
+
+
+class HeldResponse(NamedTuple):
+    """A response that may be sent once the state from which it was made is stored (O6)."""
+
+    token: Token
+    member: bytes
+    response: Message | FlyqError
+
+
+@dataclass(slots=True)
+class Member:
+    """A member and its session, which does not expire while its JoinGroup or SyncGroup is `waiting`."""
+
+    stored: StoredMember
+    expires: float
+    waiting: Token | None = None
+    synced: bool = True
+
+    def extend_session(self, now: float) -> None:
+        self.expires = now + self.stored.session_ms / 1000
+
+
+class ClassicGroup:
+    """A request either raises `FlyqError`, or its response appears in `responses`, now or later."""
+
+    def __init__(self, generation: Generation, members: Iterable[StoredMember], now: float) -> None:
+        self.generation = generation
+        self.members = {m.member: Member(m, now + m.session_ms / 1000 + NEW_COORDINATOR_SECONDS) for m in members}
+        self.responses: list[HeldResponse] = []
+        self.issued_ids: dict[bytes, float] = {}
+        self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
+        self._initial_delay_until = 0.0
+        self._phase_deadline = self._rebalance_deadline(now + NEW_COORDINATOR_SECONDS)
+        for member in self.members.values():
+            member.synced = generation.phase != "syncing"
+
+    # -- requests -------------------------------------------------------------------------------------------
+
+    def join(self, token: Token, request: JoinGroupRequest, new: StoredMember, max_members: int, now: float) -> None:
+        """Handle JoinGroup. `new` is the member as requested, with a fresh id if the request has none."""
+        self._check_protocols(request)
+        if request.member and (request.member not in self.issued_ids or request.instance is not None):
+            self._rejoin(token, self._find(request.member, request.instance), new, now)
+            return
+        if request.instance is not None and request.instance in self._instances:
+            self._replace_static(token, self._instances[request.instance], new, request.can_skip_assignment, now)
+            return
+        self.issued_ids.pop(request.member, None)
+        if len(self.members) + len(self.issued_ids) >= max_members:
+            raise GroupFull(f"the group is full: at most {max_members} members are allowed")
+        if request.require_member_id and not request.member and request.instance is None:
+            self.issued_ids[new.member] = now + ISSUED_ID_SECONDS
+            raise MemberIdRequired(details={"member": new.member})
+        if not self.members or now < self._initial_delay_until:
+            self._initial_delay_until = now + INITIAL_DELAY_SECONDS
+        self.generation = replace(self.generation, protocol_type=request.protocol_type)
+        self._wait_for_generation(token, self._add(new, now), now)
+
+    def sync(self, token: Token, request: SyncGroupRequest, now: float) -> None:
+        """Handle SyncGroup."""
+        self.heartbeat(request, now)
+        generation, member = self.generation, self.members[request.member]
+        if request.protocol_type not in (None, generation.protocol_type) or request.protocol not in (None, generation.protocol):
+            raise InconsistentGroupProtocol("the request's protocol is not the one that the group selected")
+        self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
+        member.waiting, member.synced = token, True
+        if generation.phase == "stable":
+            self._respond(member, SyncGroupResponse(generation, member.stored.assignment), now)
+        elif request.member == generation.leader:
+            assignments = dict(request.assignments)
+            self.generation = replace(generation, phase="stable")
+            for member_id, each in self.members.items():
+                each.stored = replace(each.stored, assignment=assignments.get(member_id, b""))
+                self._respond(each, SyncGroupResponse(self.generation, each.stored.assignment), now)
+
+    def heartbeat(self, request: ClassicHeartbeatRequest, now: float) -> None:
+        """Handle Heartbeat, which has succeeded if this returns."""
+        member = self._find(request.member, request.instance)
+        if request.generation != self.generation.number:
+            raise IllegalGeneration(f"the group is in generation {self.generation.number}, not {request.generation}")
+        member.extend_session(now)
+        if self.generation.phase == "joining":
+            raise RebalanceInProgress
+
+    def leave(self, members: Iterable[tuple[bytes, bytes | None]], now: float) -> LeaveGroupResponse:
+        """Remove members, given by member id and instance id."""
+        results = []
+        for member_id, instance in members:
+            static = self._instances.get(instance) if instance is not None and not member_id else None
+            try:
+                if self.issued_ids.pop(member_id, None) is None:
+                    self._remove(static or self._find(member_id, instance), UnknownMember(), now)
+                    self._start_rebalance(now)
+                results.append(Result())
+            except FlyqError as error:
+                results.append(Result(**error_fields(error)))
+        self._complete_join(now)
+        return LeaveGroupResponse(results)
+
+    def abort(self, error: FlyqError, now: float) -> None:
+        """Fail every waiting request."""
+        for member in self.members.values():
+            self._respond(member, error, now)
+
+    def tick(self, now: float) -> float:
+        """Apply timeouts, and return when the next one can be due unless a request arrives."""
+        self.issued_ids = {member_id: until for member_id, until in self.issued_ids.items() if until > now}
+        for member in [m for m in self.members.values() if now >= self._deadline(m)]:
+            self._remove(member, UnknownMember(), now)
+            self._start_rebalance(now)
+        self._complete_join(now)
+        times = [*map(self._deadline, self.members.values()), *self.issued_ids.values()]
+        times += [time for time in (self._initial_delay_until, self._phase_deadline) if time > now]
+        return min(times, default=NEVER)
+
+    # -- members --------------------------------------------------------------------------------------------
+
+    def _find(self, member_id: bytes, instance: bytes | None) -> Member:
+        member = self.members.get(member_id) if instance is None else self._instances.get(instance)
+        if member is None:
+            raise UnknownMember
+        if member.stored.member != member_id:
+            raise FencedInstance
+        return member
+
+    def _add(self, stored: StoredMember, now: float) -> Member:
+        member = self.members[stored.member] = Member(stored, now + stored.session_ms / 1000)
+        if stored.instance is not None:
+            self._instances[stored.instance] = member
+        return member
+
+    def _remove(self, member: Member, error: FlyqError, now: float) -> None:
+        self._respond(member, error, now)
+        del self.members[member.stored.member]
+        if member.stored.instance is not None:
+            del self._instances[member.stored.instance]
+
+    def _respond(self, member: Member, response: Message | FlyqError, now: float) -> None:
+        if member.waiting is not None:
+            self.responses.append(HeldResponse(member.waiting, member.stored.member, response))
+            member.waiting = None
+            member.extend_session(now)
+
+    def _deadline(self, member: Member) -> float:
+        """A static member that misses a join phase stays in the group until its session expires."""
+        if member.waiting is not None:
+            return NEVER
+        awaited = member.stored.instance is None if self.generation.phase == "joining" else not member.synced
+        return min(member.expires, self._phase_deadline) if awaited else member.expires
+
+    def _rejoin(self, token: Token, member: Member, new: StoredMember, now: float) -> None:
+        old, phase = member.stored, self.generation.phase
+        member.stored = replace(new, instance=old.instance, assignment=old.assignment)
+        # The leader of a stable group rejoins to reassign, for example after partitions were added.
+        is_retry = phase == "syncing" or (phase == "stable" and new.member != self.generation.leader)
+        if is_retry and new.protocols == old.protocols:
+            member.extend_session(now)
+            self.responses.append(HeldResponse(token, new.member, self._join_response(new.member)))
+        else:
+            self._wait_for_generation(token, member, now)
+
+    def _replace_static(self, token: Token, old: Member, new: StoredMember, can_skip: bool, now: float) -> None:
+        self._remove(old, FencedInstance(), now)
+        member = self._add(replace(new, assignment=old.stored.assignment), now)
+        before = self.generation
+        if before.leader == old.stored.member:
+            self.generation = replace(before, leader=new.member)
+        if before.phase != "stable" or self._select_protocol() != before.protocol:
+            self._wait_for_generation(token, member, now)
+            return
+        # A stable group ignores new assignments, so a client that cannot skip computing them is not told that it leads.
+        response = self._join_response(new.member) if can_skip else JoinGroupResponse(new.member, before)
+        response.skip_assignment = bool(response.members)
+        self.responses.append(HeldResponse(token, new.member, response))
+
+    # -- rebalances -----------------------------------------------------------------------------------------
+
+    def _wait_for_generation(self, token: Token, member: Member, now: float) -> None:
+        self._start_rebalance(now)
+        self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
+        member.waiting = token
+        self._complete_join(now)
+
+    def _start_rebalance(self, now: float) -> None:
+        if self.generation.phase != "joining":
+            self.abort(RebalanceInProgress(), now)
+            self.generation = replace(self.generation, phase="joining")
+            self._phase_deadline = self._rebalance_deadline(now)
+
+    def _rebalance_deadline(self, now: float) -> float:
+        return now + max((m.stored.rebalance_timeout_ms for m in self.members.values()), default=0) / 1000
+
+    def _all_joined(self, now: float) -> bool:
+        absent = (m for m in self.members.values() if m.waiting is None)
+        if now >= self._phase_deadline:
+            return all(m.stored.instance is not None for m in absent)
+        return now >= self._initial_delay_until and not self.issued_ids and not any(absent)
+
+    def _complete_join(self, now: float) -> None:
+        old = self.generation
+        if old.phase != "joining":
+            return
+        number = old.number % SHORT_EPOCHS + 1
+        if not self.members:
+            self.generation = Generation(number, "empty", old.protocol_type)
+        elif self._all_joined(now) and (joined := [k for k, m in self.members.items() if m.waiting is not None]):
+            leader = old.leader if old.leader in joined else joined[0]
+            self.generation = Generation(number, "syncing", old.protocol_type, self._select_protocol(), leader)
+            self._phase_deadline = self._rebalance_deadline(now)
+            for member_id, member in self.members.items():
+                member.synced = False
+                self._respond(member, self._join_response(member_id), now)
+
+    def _join_response(self, member_id: bytes) -> JoinGroupResponse:
+        generation = self.generation
+        listed = [m.stored for m in self.members.values()] if member_id == generation.leader else []
+        members = [(m.member, m.instance, dict(m.protocols)[generation.protocol]) for m in listed]
+        return JoinGroupResponse(member_id, generation, members)
+
+    def _common_protocols(self, protocols: Iterable[tuple[bytes, bytes]]) -> set[bytes]:
+        return set(dict(protocols)).intersection(*(dict(m.stored.protocols) for m in self.members.values()))
+
+    def _check_protocols(self, request: JoinGroupRequest) -> None:
+        if not request.protocol_type or (self.members and request.protocol_type != self.generation.protocol_type):
+            raise InconsistentGroupProtocol("the protocol type is empty or differs from that of the group")
+        if not self._common_protocols(request.protocols):
+            raise InconsistentGroupProtocol("none of the member's protocols is supported by all members")
+
+    def _select_protocol(self) -> bytes:
+        """Each member votes for its first choice among the common protocols. The current one wins a tie."""
+        choices = [m.stored.protocols for m in self.members.values()]
+        common = self._common_protocols(choices[0])
+        votes = Counter(next(name for name, _ in protocols if name in common) for protocols in choices)
+        return max(votes, key=lambda name: (votes[name], name == self.generation.protocol))

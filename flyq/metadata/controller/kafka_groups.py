@@ -1,0 +1,146 @@
+"""Handlers for classic groups and the offsets of Kafka clients (O6, O9)."""
+
+from __future__ import annotations
+
+from flyq.metadata.commands.group_commands import (
+    COMMIT_NUMBER_BITS,
+    CommitKafkaOffsets,
+    DeleteOffsets,
+    KafkaCommit,
+    KafkaOffset,
+    SetClassicGroup,
+)
+from flyq.metadata.commands.field_types import MAX_ID
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.controller.group_membership import check_kafka_level, coordinated, groups_of
+from flyq.metadata.controller.group_offsets import apply_commits, missing_partition
+from flyq.metadata.image.group_image import ClassicMember, MemberState, OffsetEntry, PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import (
+    OK_CODE,
+    FencedInstance,
+    GroupFull,
+    IllegalGeneration,
+    InconsistentGroupProtocol,
+    InvalidRequest,
+    MetadataConflict,
+    NotCoordinator,
+    RebalanceInProgress,
+    StaleMemberEpoch,
+    UnknownMember,
+)
+from flyq.model.ids import KAFKA_MEMBER
+from flyq.model.messages.group import Generation
+
+
+def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup) -> Decision:
+    """Store the coordinator's state of a classic group, or a part of it."""
+    check_kafka_level(image)
+    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = draft.group(command.group)
+    if group.classic is None and group.member_count:
+        raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
+    if group.classic_index != command.previous:
+        raise MetadataConflict(f"the group was last changed by command {group.classic_index}, not {command.previous}")
+    for member_id in command.removed:
+        if (member := group.member(member_id)) is not None:
+            group.remove_member(member, command.time_ms)
+    for new in command.members:
+        known = group.member(new.member)
+        holder = known if new.instance is None else group.of_instance(new.instance)
+        if holder is not known or (known is not None and known.instance != new.instance):
+            raise InvalidRequest("an instance id cannot be shared or changed")
+        group.set_member(
+            MemberState(
+                new.member,
+                0,
+                {},
+                (),
+                new.rebalance_timeout_ms,
+                new.session_ms,
+                new.instance,
+                new.client_id,
+                new.host,
+                classic=ClassicMember(new.protocols, new.assignment),
+            )
+        )
+    group.classic, group.classic_index = command.generation, index
+    return draft.record(), Reply()
+
+
+def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaOffsets) -> Decision:
+    """O9. The reply is that of `commit_offsets`."""
+    check_kafka_level(image)
+    return apply_commits(image, index, command.commits, _commit)
+
+
+def _commit(
+    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: KafkaCommit, wanted: KafkaOffset
+) -> tuple[int, int]:
+    key = (wanted.topic_id, wanted.partition)
+    if code := _check_coordinator(image, commit) or missing_partition(image, key) or _check_member(group, commit, key):
+        return code, 0
+    seq = (commit.leader_epoch << COMMIT_NUMBER_BITS | commit.number) % MAX_ID
+    current = group.entry(key)
+    if current is not None and _is_superseded(seq, current):
+        return OK_CODE, current.index
+    if wanted.offset < 0:
+        group.erase(key, commit.time_ms)
+        return OK_CODE, 0
+    entry = OffsetEntry(
+        wanted.offset, wanted.leader_epoch, wanted.metadata, commit.time_ms, KAFKA_MEMBER, seq, draft.index, draft.next_offset
+    )
+    try:
+        group.write(key, entry)
+    except GroupFull:
+        return GroupFull.code, 0
+    if group.before is None:
+        group.classic = Generation()  # Kafka lists a group that never had members as classic
+    return OK_CODE, draft.index
+
+
+def _is_superseded(seq: int, current: OffsetEntry) -> bool:
+    same_coordinator = current.seq >> COMMIT_NUMBER_BITS == seq >> COMMIT_NUMBER_BITS
+    return current.member == KAFKA_MEMBER and same_coordinator and current.seq >= seq
+
+
+def _check_coordinator(image: MetadataImage, commit: KafkaCommit) -> int:
+    current = groups_of(image).partition_of(commit.group).leader_epoch
+    return OK_CODE if commit.leader_epoch == current else NotCoordinator.code
+
+
+def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> int:
+    if commit.generation < 0 and not group.member_count:
+        return OK_CODE
+    member = group.member(commit.member)
+    if group.classic is None:
+        return UnknownMember.code if member is None or member.away else _check_epoch(group, member, commit, key)
+    if commit.instance is not None and (holder := group.of_instance(commit.instance)) is not member:
+        return UnknownMember.code if holder is None else FencedInstance.code
+    if member is None:
+        return UnknownMember.code
+    if commit.generation != group.classic.number:
+        return IllegalGeneration.code
+    return RebalanceInProgress.code if group.classic.phase == "syncing" else OK_CODE
+
+
+def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, key: PartitionKey) -> int:
+    """As in Kafka, the current epoch is valid for any partition, but native owners keep the guarantee of O1."""
+    epoch = member.resolve_epoch(commit.generation)
+    owner = group.member(group.owner(key) or commit.member)
+    if epoch is None or epoch < member.assigned.get(key, member.epoch) or owner is None or owner.kafka is None:
+        return StaleMemberEpoch.code
+    return OK_CODE
+
+
+def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> Decision:
+    """The proposer has checked that no member subscribed to the topics at `seen`."""
+    check_kafka_level(image)
+    draft = PartitionDraft(groups_of(image).partition_of(command.group), index)
+    group = draft.group(command.group)
+    for key in command.partitions:
+        if (entry := group.entry(key)) is not None and entry.index <= command.seen:
+            group.erase(key, command.time_ms)
+    return draft.record(), Reply()

@@ -1,0 +1,161 @@
+"""Group operations with Kafka's semantics (O6-O9). The native protocol does not expose them."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, field
+
+from flyq.model.limits import (
+    MAX_ASSIGNED_PARTITIONS,
+    MAX_CLASSIC_MEMBER_BYTES,
+    MAX_CLASSIC_PROTOCOLS,
+    MAX_GROUP_MEMBERS,
+    MAX_KAFKA_SUBSCRIBED_TOPICS,
+)
+from flyq.model.messages.core import Epoch, Message, Millis, Name, Result
+from flyq.model.messages.group import (
+    Generation,
+    GroupId,
+    InstanceId,
+    MemberId,
+    OptionalMemberId,
+    Partitions,
+    ProtocolName,
+    TopicPattern,
+)
+
+Int32 = Annotated[int, Meta(ge=-(2**31), lt=2**31)]
+Int64 = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
+MemberData = Annotated[bytes, Meta(max_length=MAX_CLASSIC_MEMBER_BYTES)]
+Protocols = Annotated[tuple[tuple[ProtocolName, MemberData], ...], Meta(max_length=MAX_CLASSIC_PROTOCOLS)]
+"""(name, metadata), in order of preference."""
+
+
+class JoinGroupRequest(Message):
+    """Joins or rejoins a classic group.
+
+    Attributes:
+        member: Empty for a new member.
+        require_member_id: A new dynamic member first gets its id in `MemberIdRequired`.
+        can_skip_assignment: The client understands `skip_assignment`.
+    """
+
+    group: GroupId
+    member: OptionalMemberId
+    protocol_type: ProtocolName
+    protocols: Protocols
+    session_ms: int
+    rebalance_timeout_ms: Millis
+    instance: InstanceId | None = None
+    require_member_id: bool = False
+    can_skip_assignment: bool = False
+
+
+class JoinGroupResponse(Message):
+    """Only the leader gets `members`: (member id, instance id, metadata)."""
+
+    member: bytes
+    generation: Generation
+    members: list[tuple[bytes, bytes | None, bytes]] = field(default_factory=list)
+    skip_assignment: bool = False
+
+
+class ClassicHeartbeatRequest(Message):
+    """Extends the session. Fails with `RebalanceInProgress` when the member must rejoin."""
+
+    group: GroupId
+    member: bytes
+    generation: int
+    instance: bytes | None = None
+
+
+class SyncGroupRequest(ClassicHeartbeatRequest):
+    """Asks for the member's assignment. The leader sends those of all members."""
+
+    assignments: Annotated[list[tuple[bytes, MemberData]], Meta(max_length=MAX_GROUP_MEMBERS)] = field(
+        default_factory=list
+    )
+    protocol_type: bytes | None = None
+    protocol: bytes | None = None
+
+
+class SyncGroupResponse(Message):
+    """The member's assignment, as the leader encoded it."""
+
+    generation: Generation
+    assignment: bytes
+
+
+class LeaveGroupRequest(Message):
+    """`members` are (member id, instance id). The member id of a static member may be empty."""
+
+    group: GroupId
+    members: Annotated[list[tuple[bytes, bytes | None]], Meta(max_length=MAX_GROUP_MEMBERS)]
+
+
+class EvictMembersRequest(LeaveGroupRequest):
+    """The same, sent by an administrator and therefore audited."""
+
+
+class LeaveGroupResponse(Message):
+    """One result per member, in order."""
+
+    members: list[Result]
+
+
+class ConsumerHeartbeatRequest(Message):
+    """A KIP-848 heartbeat. Epochs are short epochs, also in the response. None means unchanged."""
+
+    group: GroupId
+    member: MemberId
+    epoch: Annotated[int, Meta(ge=-2, lt=2**31)]
+    owned: Partitions | None = None
+    topics: Annotated[list[Name], Meta(max_length=MAX_KAFKA_SUBSCRIBED_TOPICS)] | None = None
+    pattern: TopicPattern | None = None
+    rebalance_timeout_ms: Millis = 300_000
+    instance: InstanceId | None = None
+    assignor: Name = ""
+
+
+class NamedOffset(Result):
+    """A partition by topic name, with its offset or error. Offset -1 means none."""
+
+    topic: str = ""
+    partition: int = 0
+    offset: Int64 = -1
+    leader_epoch: Epoch = -1
+    metadata: bytes = b""
+
+
+NamedOffsets = Annotated[list[NamedOffset], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
+
+
+class KafkaCommitRequest(Message):
+    """Commits offsets at the coordinator (O9). `generation` is negative for a client that is not a member."""
+
+    group: GroupId
+    partitions: NamedOffsets
+    member: OptionalMemberId = b""
+    generation: Int32 = -1
+    instance: InstanceId | None = None
+
+
+class KafkaOffsetsRequest(Message):
+    """Reads committed offsets (O2). None means those of all topics that the principal may describe."""
+
+    group: GroupId
+    partitions: NamedOffsets | None = None
+
+
+class DeleteOffsetsRequest(Message):
+    """Deletes offsets of topics that no member subscribes to."""
+
+    group: GroupId
+    partitions: NamedOffsets
+
+
+class NamedOffsetsResponse(Message):
+    """One result per partition, in order."""
+
+    partitions: list[NamedOffset]
