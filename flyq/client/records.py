@@ -73,7 +73,7 @@ class OffsetAndMetadata(msgspec.Struct, gc=False, frozen=True):
 
     Attributes:
         offset: The offset of the next record to read.
-        metadata: Application-defined text of at most 1,024 bytes.
+        metadata: Application-defined text of at most 4,096 bytes.
         leader_epoch: The leader epoch of the preceding record, or -1 if unknown.
     """
 

@@ -21,13 +21,13 @@ from flyq.groups.members import (
     ActiveKafkaMember,
     ActiveMember,
     KafkaHeartbeat,
-    printable,
     MemberResponse,
     Moment,
     Output,
     PendingMember,
     Propose,
     Token,
+    printable,
 )
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
 from flyq.metadata.image.delta import GroupsDelta
@@ -45,7 +45,14 @@ from flyq.model.errors import (
     NotReady,
     UnknownMember,
 )
-from flyq.model.messages.group import JOIN, LEAVE, LEAVE_STATIC, GroupHeartbeatRequest, GroupHeartbeatResponse, Subscription
+from flyq.model.messages.group import (
+    JOIN,
+    LEAVE,
+    LEAVE_STATIC,
+    GroupHeartbeatRequest,
+    GroupHeartbeatResponse,
+    Subscription,
+)
 from flyq.model.names import check_topic_name
 from flyq.model.token_bucket import TokenBucket
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from flyq.kafka.api import Api, api
 from flyq.kafka.errors import Code
-from flyq.kafka.handlers import metadata, sasl
+from flyq.kafka.handlers import group_admin, group_offsets, groups, metadata, sasl
 from flyq.kafka.session import Call
 from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
 
 _FAMILIES: tuple[tuple[Api, ...], ...] = (
+    group_admin.APIS,
+    group_offsets.APIS,
+    groups.APIS,
     metadata.APIS,
     sasl.APIS,
 )

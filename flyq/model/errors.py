@@ -431,3 +431,42 @@ class UnknownUser(MetadataError, code=151):
 
 class UnknownToken(MetadataError, code=152):
     """The token does not exist; it was deleted or has expired."""
+
+
+# -- groups of Kafka clients: 180-199 -----------------------------------------------------------------------
+
+
+class IllegalGeneration(MetadataError, code=180):
+    """The generation is not the classic group's current one; rejoin the group."""
+
+
+class RebalanceInProgress(MetadataError, code=181):
+    """The classic group is rebalancing; rejoin it."""
+
+
+class InconsistentGroupProtocol(MetadataError, code=182):
+    """The member's group protocol or assignors are incompatible with those of the other members."""
+
+
+class MemberIdRequired(MetadataError, code=183):
+    """A new classic member must repeat its request with the id that it was given (details: member)."""
+
+
+class FencedInstance(MetadataError, code=184):
+    """Another member has taken over the instance id."""
+
+
+class InvalidSessionTimeout(MetadataError, code=185):
+    """The session timeout is outside the allowed range."""
+
+
+class GroupSubscribedToTopic(MetadataError, code=186):
+    """The offsets cannot be deleted while a member subscribes to their topic."""
+
+
+class OffsetMetadataTooLarge(MetadataError, code=187):
+    """The metadata of a committed offset exceeds the size limit."""
+
+
+class InvalidPattern(MetadataError, code=188):
+    """The subscription's regular expression is malformed or too slow."""

@@ -6,6 +6,8 @@ from typing import NamedTuple
 
 START_MEMBER = b"flyq-start"
 """The reserved member id under which a group's start offsets are stored."""
+KAFKA_MEMBER = b"flyq-kafka"
+"""The reserved member id under which the commits of all Kafka clients are stored."""
 
 
 class TopicPartition(NamedTuple):

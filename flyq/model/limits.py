@@ -142,9 +142,17 @@ MAX_GROUP_MEMBERS = 1_000
 """A group's assignment is computed in a single step."""
 MAX_SUBSCRIBED_TOPICS = 256
 """Topics of one member."""
+MAX_KAFKA_SUBSCRIBED_TOPICS = 1_500
+"""Topics of one KIP-848 member. Its subscription, their names and its assignment share one command."""
+MAX_TOPIC_PATTERN = 16 * KIB
+"""A subscription's regular expression."""
+MAX_CLASSIC_PROTOCOLS = 32
+"""Assignors that one classic member offers."""
+MAX_CLASSIC_MEMBER_BYTES = 448 * KIB
+"""A classic member's metadata, and again its assignment. Together they fit one command."""
 MAX_ASSIGNED_PARTITIONS = 20_000
 """Partitions of one member: a heartbeat that names them all fits a request."""
-MAX_OFFSET_METADATA = 1_024
+MAX_OFFSET_METADATA = 4_096
 """Bytes that a client may keep beside a committed offset."""
 MAX_COMMIT_ENTRIES = 5_000
 """Offsets of one command, of all its groups together."""

@@ -9,12 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from itertools import count
-from uuid import uuid4
 from typing import Any, TypeVar
+from uuid import uuid4
 
 from flyq.broker.groups.patterns import TopicPatterns
 from flyq.groups.classic.coordinator import ClassicCoordinator
-from flyq.model.messages import kafka_group as k
 from flyq.groups.commits import AnyCommit, Batch, CommitQueue, Done
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
@@ -27,6 +26,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown, RequestTimedOut
+from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.raft.interfaces import Applied
 
@@ -98,7 +98,9 @@ class GroupDriver:
         self, request: GroupHeartbeatRequest, client_id: str, host: str
     ) -> asyncio.Future[GroupHeartbeatResponse]:
         """One heartbeat; the answer may take until metadata shows what it asks for."""
-        return self._ask(lambda token, now: self.coordinator.heartbeat(token, request, now, client_id=client_id, host=host))
+        return self._ask(
+            lambda token, now: self.coordinator.heartbeat(token, request, now, client_id=client_id, host=host)
+        )
 
     def join(self, request: k.JoinGroupRequest, client_id: str, host: str) -> asyncio.Future[k.JoinGroupResponse]:
         """Join a classic group."""

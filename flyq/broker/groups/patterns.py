@@ -10,7 +10,6 @@ from contextlib import suppress
 from flyq.broker.groups import pattern_worker
 from flyq.host.helper import Helper
 from flyq.model.errors import BrokerBusy, InvalidPattern
-from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
 
 MAX_PATTERNS = 1_000
 MAX_WAITING = 100

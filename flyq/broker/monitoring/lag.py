@@ -197,7 +197,7 @@ class GroupLag:
         yield reading("flyq_consumer_group_state", [(labels, 1) for labels in states])
         members = [(name, len(group.members)) for name, (_, group) in zip(names, found, strict=True)]
         yield reading("flyq_consumer_group_members", members)
-        rebalances = driver.coordinator.rebalances if driver is not None else {}
+        rebalances = driver.coordinator.rebalances + driver.classic.rebalances if driver is not None else {}
         counts = [(name, rebalances.get(group_id, 0)) for name, (group_id, _) in zip(names, found, strict=True)]
         yield reading("flyq_consumer_group_rebalances_total", counts)
 

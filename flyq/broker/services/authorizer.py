@@ -164,7 +164,7 @@ class RequestAuthorizer:
         refused: dict[int, FlyqError] = {}
         before: Any = None
         error: FlyqError | None = None
-        for at, item in enumerate(getattr(request.message, each.items)):
+        for at, item in enumerate(getattr(request.message, each.items) or ()):
             needs = each.needs(item)
             if needs != before:
                 before, error = needs, self._refusal(request.peer, needs)

@@ -27,7 +27,6 @@ from flyq.model.messages.offset import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
     OffsetCommitPartition,
-    ResetPartition,
     OffsetCommitRequest,
     OffsetCommitResponse,
     OffsetCommitResult,
@@ -35,6 +34,7 @@ from flyq.model.messages.offset import (
     OffsetFetchResponse,
     RemoveMembersRequest,
     RemoveMembersResponse,
+    ResetPartition,
 )
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
@@ -188,7 +188,11 @@ class OffsetCommitHandler:
         """One result a partition. Raises what concerns all: `OutcomeUnknown` (retry with the same epoch and seq),
         `BrokerBusy`, `InvalidRequest`, `NotAvailable`."""
         message = cast(OffsetCommitRequest, request.message)
-        if self._context.image().groups is None or message.member == START_MEMBER or _has_long_metadata(message.partitions):
+        if (
+            self._context.image().groups is None
+            or message.member == START_MEMBER
+            or _has_long_metadata(message.partitions)
+        ):
             return self._first(message)
         return self._commit(message)
 

@@ -114,14 +114,18 @@ class ConsumerHeartbeatHandler:
         if subscription.pattern:
             timeout = NEW_PATTERN_SECONDS if changed else KNOWN_PATTERN_SECONDS
             try:
-                names = await self._directory.driver.patterns.match(subscription.pattern, self._context.image().topics, timeout)
+                names = await self._directory.driver.patterns.match(
+                    subscription.pattern, self._context.image().topics, timeout
+                )
             except BrokerBusy:
                 if changed:
                     raise
                 return None
             topics.update(n for n in names if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, n))
         if len(topics) > MAX_KAFKA_SUBSCRIBED_TOPICS:
-            raise InvalidRequest(f"a member can subscribe to at most {MAX_KAFKA_SUBSCRIBED_TOPICS} topics, not {len(topics)}")
+            raise InvalidRequest(
+                f"a member can subscribe to at most {MAX_KAFKA_SUBSCRIBED_TOPICS} topics, not {len(topics)}"
+            )
         return sorted(topics)
 
 

@@ -17,9 +17,21 @@ from flyq.groups.commits import ENTRY_BYTES, MOST_BYTES
 from flyq.metadata.commands.group_commands import DeleteOffsets, KafkaCommit, KafkaOffset
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.errors import GroupHasMembers, GroupSubscribedToTopic, OffsetMetadataTooLarge, UnknownGroup, UnknownPartition, error_from_code
+from flyq.model.errors import (
+    GroupHasMembers,
+    GroupSubscribedToTopic,
+    OffsetMetadataTooLarge,
+    UnknownGroup,
+    UnknownPartition,
+)
 from flyq.model.limits import MAX_OFFSET_METADATA
-from flyq.model.messages.kafka_group import DeleteOffsetsRequest, KafkaCommitRequest, KafkaOffsetsRequest, NamedOffset, NamedOffsetsResponse
+from flyq.model.messages.kafka_group import (
+    DeleteOffsetsRequest,
+    KafkaCommitRequest,
+    KafkaOffsetsRequest,
+    NamedOffset,
+    NamedOffsetsResponse,
+)
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
 

@@ -16,7 +16,9 @@ from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.fetch import FetchHandler
+from flyq.broker.services.kafka_groups import ClassicGroupHandlers, ConsumerHeartbeatHandler
 from flyq.broker.services.kafka_level import KafkaLevel
+from flyq.broker.services.kafka_offsets import KafkaOffsetHandlers
 from flyq.broker.services.list_offsets import ListOffsetsHandler
 from flyq.broker.services.lookup import LookupHandler
 from flyq.broker.services.metadata import DescribeTopicsHandler, MetadataHandler
@@ -29,6 +31,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
+from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import offset as o
@@ -276,6 +279,47 @@ _DECLARED = (
     ServiceOperation(
         "alter_group", o.AlterGroupRequest, o.GroupResult, lambda d: group_admin.AlterGroupHandler(d.cluster, d.groups),
         acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
+    ),
+    # Groups of Kafka clients
+    ServiceOperation(
+        "join_group", kg.JoinGroupRequest, kg.JoinGroupResponse, lambda d: ClassicGroupHandlers(d.groups).join,
+        acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "sync_group", kg.SyncGroupRequest, kg.SyncGroupResponse, lambda d: ClassicGroupHandlers(d.groups).sync,
+        acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "classic_heartbeat", kg.ClassicHeartbeatRequest, m.Result, lambda d: ClassicGroupHandlers(d.groups).heartbeat,
+        acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "leave_group", kg.LeaveGroupRequest, kg.LeaveGroupResponse, lambda d: ClassicGroupHandlers(d.groups).leave,
+        acl.on_group(Operation.READ), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "evict_members", kg.EvictMembersRequest, kg.LeaveGroupResponse, lambda d: ClassicGroupHandlers(d.groups).leave,
+        acl.on_group(Operation.READ), quotas.RATES, audit.GROUP,
+    ),
+    ServiceOperation(
+        "consumer_heartbeat", kg.ConsumerHeartbeatRequest, g.GroupHeartbeatResponse,
+        lambda d: ConsumerHeartbeatHandler(d.cluster, d.groups, d.authorizer),
+        acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "kafka_offset_commit", kg.KafkaCommitRequest, kg.NamedOffsetsResponse,
+        lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).commit,
+        acl.named_offsets(Operation.READ, Operation.READ), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "kafka_offset_fetch", kg.KafkaOffsetsRequest, kg.NamedOffsetsResponse,
+        lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).fetch,
+        acl.named_offsets(Operation.DESCRIBE, Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "delete_offsets", kg.DeleteOffsetsRequest, kg.NamedOffsetsResponse,
+        lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).delete,
+        acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
     ),
     # Access control
     ServiceOperation(

@@ -11,7 +11,6 @@ from flyq.metadata.controller.cluster import next_epoch
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerBusy
 from flyq.model.messages.core import AlterTopicsRequest, CreateTopicsRequest
-from flyq.model.messages.group import GroupHeartbeatRequest
 from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
 from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
 from flyq.security.quotas import Quotas
@@ -92,8 +91,8 @@ def limited(
     if policy.membership:
 
         def member(request: ServiceRequest) -> ServiceResult:
-            message = cast(GroupHeartbeatRequest, request.message)
-            if quotas.is_set and message.epoch >= 0:  # a negative epoch leaves the group
+            message = cast(Any, request.message)
+            if quotas.is_set and getattr(message, "epoch", 0) >= 0:  # a negative epoch leaves the group
                 quotas.joins(request.peer, message.group, now())
             return handler(request)
 

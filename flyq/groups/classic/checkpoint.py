@@ -18,7 +18,14 @@ def stored_members(state: GroupState) -> dict[bytes, StoredMember]:
     """Return the classic members in the metadata, ordered by id."""
     return {
         key: StoredMember(
-            key, m.instance, m.client_id, m.host, m.session_ms, m.rebalance_timeout_ms, m.classic.protocols, m.classic.assignment
+            key,
+            m.instance,
+            m.client_id,
+            m.host,
+            m.session_ms,
+            m.rebalance_timeout_ms,
+            m.classic.protocols,
+            m.classic.assignment,
         )
         for key, m in sorted(state.members.items())
         if m.classic is not None
@@ -40,7 +47,9 @@ class Checkpoint:
         self.created_at = self.proposed_at = now
         self.in_flight: SetClassicGroup | None = None
 
-    def next_command(self, group_id: bytes, state: GroupState, leader_epoch: int, time_ms: int) -> SetClassicGroup | None:
+    def next_command(
+        self, group_id: bytes, state: GroupState, leader_epoch: int, time_ms: int
+    ) -> SetClassicGroup | None:
         """Return the next step from `state` to this checkpoint, or None if it is stored."""
         stored = stored_members(state)
         if stored == self.members and (not stored or state.classic == self.generation):

@@ -32,7 +32,12 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.limits import MAX_CLASSIC_MEMBER_BYTES, MAX_MEMBER_ID, MIB
-from flyq.model.messages.kafka_group import ClassicHeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
+from flyq.model.messages.kafka_group import (
+    ClassicHeartbeatRequest,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    SyncGroupRequest,
+)
 
 MIN_SESSION_MS, MAX_SESSION_MS = 6_000, 1_800_000
 """Kafka's default bounds."""
@@ -73,7 +78,9 @@ class ClassicCoordinator:
 
     # -- requests -------------------------------------------------------------------------------------------
 
-    def join(self, token: Token, request: JoinGroupRequest, moment: Moment, client_id: str = "", host: str = "") -> None:
+    def join(
+        self, token: Token, request: JoinGroupRequest, moment: Moment, client_id: str = "", host: str = ""
+    ) -> None:
         """Handle JoinGroup."""
         self.check(request.group, moment)
         state = self._state(request.group)

@@ -99,7 +99,10 @@ class ClassicGroup:
         """Handle SyncGroup."""
         self.heartbeat(request, now)
         generation, member = self.generation, self.members[request.member]
-        if request.protocol_type not in (None, generation.protocol_type) or request.protocol not in (None, generation.protocol):
+        if request.protocol_type not in (None, generation.protocol_type) or request.protocol not in (
+            None,
+            generation.protocol,
+        ):
             raise InconsistentGroupProtocol("the request's protocol is not the one that the group selected")
         self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
         member.waiting, member.synced = token, True

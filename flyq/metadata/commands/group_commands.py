@@ -16,12 +16,12 @@ from flyq.model.limits import (
     MAX_ASSIGNED_PARTITIONS,
     MAX_COMMIT_ENTRIES,
     MAX_GROUP_ID,
+    MAX_GROUP_MEMBERS,
     MAX_INSTANCE_ID,
+    MAX_KAFKA_SUBSCRIBED_TOPICS,
     MAX_MEMBER_ID,
     MAX_OFFSET_METADATA,
     MAX_OFFSETS_PARTITIONS,
-    MAX_KAFKA_SUBSCRIBED_TOPICS,
-    MAX_GROUP_MEMBERS,
     MAX_TOPIC_NAME,
 )
 from flyq.model.messages.group import Generation, OptionalMemberId, Subscription

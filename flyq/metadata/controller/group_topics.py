@@ -43,7 +43,9 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
         time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)
 
-    return _change_groups(image, index, lambda group: _needs_start_offsets(image, group, topic), change, total - len(topic.partitions))
+    return _change_groups(
+        image, index, lambda group: _needs_start_offsets(image, group, topic), change, total - len(topic.partitions)
+    )
 
 
 def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: int) -> tuple[Record, ...]:
@@ -52,7 +54,11 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
         for key in sorted(group.keys_of_topic(topic.topic_id)):
             group.erase(key, time_ms)
-        if image.feature_level >= START_OFFSETS_LEVEL and group.before and _needs_start_offsets(image, group.before, topic):
+        if (
+            image.feature_level >= START_OFFSETS_LEVEL
+            and group.before
+            and _needs_start_offsets(image, group.before, topic)
+        ):
             group.set_deleted_topic(topic.name, (topic.topic_id, time_ms))
 
     return _change_groups(image, index, lambda group: _consumes(group, topic), change)

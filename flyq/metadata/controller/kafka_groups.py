@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flyq.metadata.commands.field_types import MAX_ID
 from flyq.metadata.commands.group_commands import (
     COMMIT_NUMBER_BITS,
     CommitKafkaOffsets,
@@ -10,7 +11,6 @@ from flyq.metadata.commands.group_commands import (
     KafkaOffset,
     SetClassicGroup,
 )
-from flyq.metadata.commands.field_types import MAX_ID
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
@@ -90,7 +90,14 @@ def _commit(
         group.erase(key, commit.time_ms)
         return OK_CODE, 0
     entry = OffsetEntry(
-        wanted.offset, wanted.leader_epoch, wanted.metadata, commit.time_ms, KAFKA_MEMBER, seq, draft.index, draft.next_offset
+        wanted.offset,
+        wanted.leader_epoch,
+        wanted.metadata,
+        commit.time_ms,
+        KAFKA_MEMBER,
+        seq,
+        draft.index,
+        draft.next_offset,
     )
     try:
         group.write(key, entry)

@@ -12,8 +12,8 @@ from flyq.model.limits import (
     MAX_INSTANCE_ID,
     MAX_KAFKA_SUBSCRIBED_TOPICS,
     MAX_MEMBER_ID,
-    MAX_TOPIC_PATTERN,
     MAX_SUBSCRIBED_TOPICS,
+    MAX_TOPIC_PATTERN,
 )
 from flyq.model.messages.core import Epoch, Id, Message, Millis, Name, Number, Result
 

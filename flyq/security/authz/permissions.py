@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
+from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
 Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
@@ -90,6 +91,18 @@ def per_group(operation: Operation, result: type[o.GroupResult] | type[o.GroupIn
         return ((operation, ResourceKind.GROUP, resource_name(group)),)
 
     return Permission(each=PerItem("groups", "groups", needs, lambda group, fields: result(group=group, **fields)))
+
+
+def named_offsets(on_the_group: Operation, on_each_topic: Operation) -> Permission:
+    """For requests about a group's offsets by topic name, with one result per partition."""
+
+    def needs(item: NamedOffset) -> Iterable[Need]:
+        return ((on_each_topic, ResourceKind.TOPIC, item.topic),)
+
+    def refused(item: NamedOffset, fields: dict[str, Any]) -> m.Result:
+        return NamedOffset(topic=item.topic, partition=item.partition, **fields)
+
+    return Permission(on_group(on_the_group).whole, PerItem("partitions", "partitions", needs, refused))
 
 
 def topic_listing(result: type[m.TopicInfo] | type[m.TopicDescription]) -> Permission:

@@ -11,7 +11,7 @@ from flyq.groups.offset_records import decode_offset_record
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model import errors
 from flyq.model.errors import FlyqError
-from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_OFFSET_METADATA
+from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES
 from flyq.model.messages import offset as o
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
@@ -211,10 +211,8 @@ async def fill_the_journal(cluster: ProcessCluster, size: int) -> None:
     node = next(node for node in cluster.nodes.values() if node.running)
     connection = await ClientConnection.open(node.host, node.port, client_id="filler")
     index = [0] * 100
-    for seq in range(1, size // (100 * MAX_OFFSET_METADATA) + 2):
-        parts = [
-            o.OffsetCommitPartition(topic_id, n, seq, -1, bytes(MAX_OFFSET_METADATA), index[n]) for n in range(100)
-        ]
+    for seq in range(1, size // (100 * 1024) + 2):
+        parts = [o.OffsetCommitPartition(topic_id, n, seq, -1, bytes(1024), index[n]) for n in range(100)]
         message = o.OffsetCommitRequest(b"filler", b"f", 0, seq, parts)
         found = await connection.call(apis.OFFSET_COMMIT, message, o.OffsetCommitResponse, timeout=30)
         assert not any(result.error for result in found.partitions), found

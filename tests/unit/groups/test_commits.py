@@ -64,7 +64,7 @@ def test_bounds() -> None:
     committing = CommitQueue()
     with pytest.raises(InvalidRequest):
         committing.add("huge", commit(1200, bytes(MAX_OFFSET_METADATA)), 1.0)
-    large = commit(500, bytes(MAX_OFFSET_METADATA))
+    large = commit(500, bytes(1024))
     with pytest.raises(BrokerBusy):
         for n in range(100):
             committing.add(n, large, 1.0)

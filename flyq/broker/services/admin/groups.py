@@ -11,16 +11,16 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.groups import GroupDirectory, committed
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.assignors import ASSIGNORS
+from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import ASSIGNOR
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.messages.group import Generation
-from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages.core import error_fields
+from flyq.model.messages.group import Generation
 from flyq.model.messages.offset import (
     AlterGroupRequest,
     DeleteGroupsRequest,

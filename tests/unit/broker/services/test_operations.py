@@ -17,6 +17,15 @@ from tests.support.admin_brokers import make_pipeline
 
 READS = {"metadata", "fetch", "lookup", "offset_fetch", "find_coordinator", "verify_indexes", "check_access"}
 CLIENT_TRAFFIC = {"produce", "init_producer_id", "group_heartbeat", "offset_commit"}
+READS |= {"kafka_offset_fetch"}
+CLIENT_TRAFFIC |= {
+    "join_group",
+    "sync_group",
+    "leave_group",
+    "classic_heartbeat",
+    "consumer_heartbeat",
+    "kafka_offset_commit",
+}
 
 
 @pytest.mark.parametrize("operation", OPERATIONS.values(), ids=lambda operation: operation.name)

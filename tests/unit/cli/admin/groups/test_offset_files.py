@@ -53,7 +53,7 @@ def test_one_group_is_a_document() -> None:
         (b"topic,partition,offset\norders,1\n", "number of values"),
         (b"topic,partition,offset\norders,1,2,3\n", "number of values"),
         (b"topic,partition,offset\norders,1,2\norders,1,3\n", "names orders-1 twice"),
-        (b"topic,partition,offset,metadata\norders,1,2," + b"m" * 1025, "more than 1024 bytes"),
+        (b"topic,partition,offset,metadata\norders,1,2," + b"m" * 4097, "more than 4096 bytes"),
         (b"group,topic,partition,offset\n" + b"g" * 256 + b",orders,1,2\n", "1 to 255 bytes"),
         (b'topic,partition,offset\n"orders,1,2\n', "CSV"),
         (b"\xff\xfe\x00", "CSV"),

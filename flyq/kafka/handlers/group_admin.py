@@ -1,0 +1,182 @@
+"""ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups. Native groups appear as KIP-848 groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from flyq.groups.classic.consumer_protocol import CONSUMER, encode_assignment, encode_subscription
+from flyq.kafka.api import api
+from flyq.kafka.errors import Code, kafka_code
+from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_text, paced, text
+from flyq.kafka.session import Call
+from flyq.kafka.tables import group_admin as t
+from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
+from flyq.model.errors import FlyqError, UnknownGroup
+from flyq.model.messages import offset as o
+from flyq.model.messages.core import error_fields
+from flyq.model.messages.group import LEAVE_STATIC, Subscription, short_epoch
+from flyq.model.security import ResourceKind, resource_name
+
+_STATES = {
+    "empty": "Empty",
+    "stable": "Stable",
+    "joining": "PreparingRebalance",
+    "syncing": "CompletingRebalance",
+    "rebalancing": "Reconciling",
+}
+_CONSUMER_MEMBER = 1
+
+
+async def list_groups(call: Call, request: t.ListGroupsRequest) -> t.ListGroupsResponse:
+    """Lists only the groups that this broker coordinates: clients ask every broker."""
+    states, types = ({name.strip().lower() for name in f} for f in (request.states_filter, request.types_filter))
+    listed, after = [], b""
+    while True:
+        page = await call.run(o.ListGroupsRequest(after), o.ListGroupsResponse)
+        for group in page.groups:
+            state, kind = _state(group), "classic" if group.classic else "consumer"
+            wanted = (not states or state.lower() in states) and (not types or kind in types)
+            if wanted and group.coordinator == call.broker.broker_id:
+                listed.append(t.ListedGroup(text(group.group), _protocol_type(group), state, kind))
+        if not page.more:
+            return t.ListGroupsResponse(groups=listed)
+        after = page.groups[-1].group
+        await asyncio.sleep(0)
+
+
+def _state(group: o.GroupListing | o.GroupInfo) -> str:
+    return _STATES[group.classic.phase if group.classic else group.state]
+
+
+def _protocol_type(group: o.GroupListing | o.GroupInfo) -> str:
+    return text(group.classic.protocol_type if group.classic else CONSUMER)
+
+
+def _assignor(group: o.GroupInfo) -> str:
+    name = group.configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
+    return "uniform" if name == "sticky" else name
+
+
+def _member_id(group: o.GroupInfo, member: o.MemberInfo) -> str:
+    return text(member.member) if group.classic or member.subscription else member.member.hex()
+
+
+def _host(member: o.MemberInfo) -> str:
+    return "/" + member.host.rsplit(":", 1)[0].strip("[]")
+
+
+def _assigned(call: Call, member: o.MemberInfo) -> list[t.TopicPartitions]:
+    return [
+        t.TopicPartitions(call.broker.topic_uuid(topic_id), name, partitions)
+        for topic_id, partitions in by_topic(member.assigned).items()
+        if (name := call.broker.topic_name(topic_id)) is not None
+    ]
+
+
+async def _describe(call: Call, name: str) -> o.GroupInfo:
+    try:
+        message = o.DescribeGroupsRequest([group_id(name)], protocol_data=True)
+        return (await call.run(message, o.DescribeGroupsResponse)).groups[0]
+    except FlyqError as error:
+        return o.GroupInfo(**error_fields(error))
+
+
+def _add_operations(call: Call, groups: Iterable[t.ClassicGroup | t.ConsumerGroup]) -> None:
+    for group in groups:
+        if not group.error_code:
+            name = resource_name(group.group_id.encode())
+            group.authorized_operations = call.authorized_operations(ResourceKind.GROUP, name)
+
+
+async def describe_groups(call: Call, request: t.DescribeGroupsRequest) -> t.DescribeGroupsResponse:
+    """Also describes KIP-848 and native groups, for tools that lack ConsumerGroupDescribe."""
+    groups = [await _classic_group(call, name) async for name in paced(dict.fromkeys(request.groups))]
+    if request.include_authorized_operations:
+        _add_operations(call, groups)
+    return t.DescribeGroupsResponse(groups=groups)
+
+
+async def _classic_group(call: Call, name: str) -> t.ClassicGroup:
+    info = await _describe(call, name)
+    if info.error == UnknownGroup.code:
+        return t.ClassicGroup(Code.GROUP_ID_NOT_FOUND if call.version >= 6 else 0, info.message, name, "Dead")
+    if info.error:
+        return t.ClassicGroup(kafka_code(info.error, GROUP_ERRORS), info.message, name)
+    members = []
+    for member in info.members:
+        shown = t.ClassicMember(
+            _member_id(info, member), optional_text(member.instance), member.client_id, _host(member)
+        )
+        if info.classic is None:
+            shown.member_metadata = encode_subscription(member.topics)
+            shown.member_assignment = encode_assignment({a.topic_name: a.partitions for a in _assigned(call, member)})
+        elif info.state == "stable":
+            shown.member_metadata, shown.member_assignment = member.metadata, member.assignment
+        members.append(shown)
+    protocol = text(info.classic.protocol) if info.classic else _assignor(info)
+    return t.ClassicGroup(
+        group_id=name,
+        group_state=_STATES["syncing"] if info.classic is None and info.state == "rebalancing" else _state(info),
+        protocol_type=_protocol_type(info),
+        protocol_data=protocol if info.state == "stable" else "",
+        members=members,
+    )
+
+
+async def consumer_describe(call: Call, request: t.ConsumerGroupDescribeRequest) -> t.ConsumerGroupDescribeResponse:
+    groups = [await _consumer_group(call, name) async for name in paced(dict.fromkeys(request.group_ids))]
+    if request.include_authorized_operations:
+        _add_operations(call, groups)
+    return t.ConsumerGroupDescribeResponse(groups=groups)
+
+
+async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
+    info = await _describe(call, name)
+    if info.error:
+        return t.ConsumerGroup(kafka_code(info.error, GROUP_ERRORS), info.message, name)
+    if info.classic is not None:  # the client falls back to DescribeGroups
+        return t.ConsumerGroup(Code.GROUP_ID_NOT_FOUND, "the group uses the classic protocol", name)
+    members = [_consumer_member(call, info, member) for member in info.members]
+    topics = {topic.topic_name for member in members for topic in member.assignment.topic_partitions}
+    if any(call.missing_topic(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
+        return t.ConsumerGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)
+    epoch = short_epoch(max((member.epoch for member in info.members), default=0))
+    return t.ConsumerGroup(0, None, name, _state(info), epoch, epoch, _assignor(info), members)
+
+
+def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.ConsumerMember:
+    subscription = member.subscription or Subscription(tuple(member.topics))
+    assignment = t.Assignment(_assigned(call, member))
+    return t.ConsumerMember(
+        member_id=_member_id(group, member),
+        instance_id=optional_text(member.instance),
+        member_epoch=LEAVE_STATIC if member.away else short_epoch(member.epoch),
+        client_id=member.client_id,
+        client_host=_host(member),
+        subscribed_topic_names=subscription.topics,
+        subscribed_topic_regex=text(subscription.pattern),
+        assignment=assignment,
+        target_assignment=assignment,
+        member_type=_CONSUMER_MEMBER,
+    )
+
+
+async def delete_groups(call: Call, request: t.DeleteGroupsRequest) -> t.DeleteGroupsResponse:
+    results = []
+    async for name in paced(dict.fromkeys(request.groups_names)):
+        try:
+            code = (await call.run(o.DeleteGroupsRequest([group_id(name)]), o.GroupResults)).groups[0].error
+        except FlyqError as error:
+            code = error.code
+        results.append(t.DeleteResult(name, kafka_code(code, GROUP_ERRORS)))
+    return t.DeleteGroupsResponse(results=results)
+
+
+APIS = (
+    api(15, "DescribeGroups", (0, 6), 5, t.DescribeGroupsRequest, t.DescribeGroupsResponse, describe_groups),
+    api(16, "ListGroups", (0, 5), 3, t.ListGroupsRequest, t.ListGroupsResponse, list_groups, errors=GROUP_ERRORS),
+    api(42, "DeleteGroups", (0, 2), 2, t.DeleteGroupsRequest, t.DeleteGroupsResponse, delete_groups),
+    api(69, "ConsumerGroupDescribe", (0, 1), 0, t.ConsumerGroupDescribeRequest, t.ConsumerGroupDescribeResponse,
+        consumer_describe),
+)  # fmt: skip

@@ -1,0 +1,74 @@
+"""Error codes and identifiers that the group APIs share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from typing import TypeVar
+
+from flyq.kafka.errors import Code, Overrides
+from flyq.model import errors as e
+from flyq.model.limits import MAX_GROUP_ID
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+GROUP_ERRORS: Overrides = {
+    # Most other codes are fatal to a consumer, even those that a producer retries.
+    **{kind: Code.COORDINATOR_NOT_AVAILABLE for kind in e.error_table().values() if kind.retriable},
+    e.OutcomeUnknown: Code.COORDINATOR_NOT_AVAILABLE,
+    e.StorageFailed: Code.NOT_COORDINATOR,
+    e.BrokerShuttingDown: Code.NOT_COORDINATOR,
+    e.NotCoordinator: Code.NOT_COORDINATOR,
+    e.NotAuthorized: Code.GROUP_AUTHORIZATION_FAILED,
+    e.InvalidName: Code.INVALID_GROUP_ID,
+    e.UnknownTopicId: Code.UNKNOWN_TOPIC_OR_PARTITION,
+    e.UnreleasedInstance: Code.UNRELEASED_INSTANCE_ID,
+    e.IllegalGeneration: Code.ILLEGAL_GENERATION,
+    e.RebalanceInProgress: Code.REBALANCE_IN_PROGRESS,
+    e.InconsistentGroupProtocol: Code.INCONSISTENT_GROUP_PROTOCOL,
+    e.MemberIdRequired: Code.MEMBER_ID_REQUIRED,
+    e.FencedInstance: Code.FENCED_INSTANCE_ID,
+    e.InvalidSessionTimeout: Code.INVALID_SESSION_TIMEOUT,
+    e.GroupSubscribedToTopic: Code.GROUP_SUBSCRIBED_TO_TOPIC,
+    e.OffsetMetadataTooLarge: Code.OFFSET_METADATA_TOO_LARGE,
+    e.InvalidPattern: Code.INVALID_REGULAR_EXPRESSION,
+}
+
+
+def group_id(name: str) -> bytes:
+    """Return the id of a group. Raises `InvalidName`."""
+    data = name.encode()
+    if not 0 < len(data) <= MAX_GROUP_ID:
+        raise e.InvalidName(f"a group id must have 1 to {MAX_GROUP_ID} bytes, not {len(data)}")
+    return data
+
+
+def text(data: bytes) -> str:
+    """Decode a name or metadata. Native clients can store bytes that are not UTF-8."""
+    return data.decode(errors="backslashreplace")
+
+
+def optional_text(data: bytes | None) -> str | None:
+    return None if data is None else text(data)
+
+
+def optional_bytes(name: str | None) -> bytes | None:
+    """Encode a nullable string. Some clients send an empty one instead of null."""
+    return name.encode() if name else None
+
+
+def by_topic(items: Iterable[tuple[K, T]]) -> dict[K, list[T]]:
+    """Group (topic, item) pairs, keeping their order."""
+    topics: dict[K, list[T]] = {}
+    for topic, item in items:
+        topics.setdefault(topic, []).append(item)
+    return topics
+
+
+async def paced(groups: Iterable[T]) -> AsyncIterator[T]:
+    """Let other requests run between the groups of a batched request."""
+    for index, group in enumerate(groups):
+        if index:
+            await asyncio.sleep(0)
+        yield group

@@ -1,0 +1,101 @@
+"""OffsetCommit, OffsetFetch and OffsetDelete."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flyq.kafka.api import api
+from flyq.kafka.errors import Code, kafka_code
+from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, paced, text
+from flyq.kafka.session import Call
+from flyq.kafka.tables import group_offsets as t
+from flyq.model.errors import FlyqError, GroupFull, NotAuthorized
+from flyq.model.messages.kafka_group import (
+    DeleteOffsetsRequest,
+    KafkaCommitRequest,
+    KafkaOffsetsRequest,
+    NamedOffset,
+    NamedOffsetsResponse,
+)
+
+_PARTITION_ERRORS = {
+    **GROUP_ERRORS,
+    NotAuthorized: Code.TOPIC_AUTHORIZATION_FAILED,
+    GroupFull: Code.INVALID_COMMIT_OFFSET_SIZE,
+}
+
+
+async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetCommitResponse:
+    offsets = [
+        NamedOffset(
+            topic=topic.name,
+            partition=p.partition_index,
+            offset=p.committed_offset,
+            leader_epoch=max(-1, p.committed_leader_epoch),
+            metadata=(p.committed_metadata or "").encode(),
+        )
+        for topic in request.topics
+        for p in topic.partitions
+    ]
+    try:
+        message = KafkaCommitRequest(
+            group_id(request.group_id),
+            offsets,
+            request.member_id.encode(),
+            request.generation_id_or_member_epoch,
+            optional_bytes(request.group_instance_id),
+        )
+        committed = await call.run(message, NamedOffsetsResponse)
+    except FlyqError as error:
+        return t.OffsetCommitResponse(topics=_results(offsets, kafka_code(error, GROUP_ERRORS)))
+    return t.OffsetCommitResponse(topics=_results(committed.partitions))
+
+
+def _results(offsets: Iterable[NamedOffset], group_code: int = 0) -> list[t.TopicResult]:
+    results = ((o.topic, t.PartitionResult(o.partition, group_code or _code(o))) for o in offsets)
+    return [t.TopicResult(*item) for item in by_topic(results).items()]
+
+
+def _code(offset: NamedOffset) -> Code:
+    return kafka_code(offset.error, _PARTITION_ERRORS)
+
+
+async def offset_fetch(call: Call, request: t.OffsetFetchRequest) -> t.OffsetFetchResponse:
+    if call.version >= 8:
+        # Each group is read once, so that repeating it cannot multiply the response.
+        queries = {query.group_id: query for query in request.groups}
+        return t.OffsetFetchResponse(groups=[await _fetch(call, query) async for query in paced(queries.values())])
+    found = await _fetch(call, t.GroupQuery(request.group_id, topics=request.topics))
+    return t.OffsetFetchResponse(topics=found.topics, error_code=found.error_code)
+
+
+async def _fetch(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
+    wanted = dict.fromkeys((topic.name, p) for topic in query.topics or () for p in topic.partition_indexes)
+    offsets, code = [NamedOffset(topic=name, partition=partition) for name, partition in wanted], Code.NONE
+    try:
+        message = KafkaOffsetsRequest(group_id(query.group_id), None if query.topics is None else offsets)
+        offsets = (await call.run(message, NamedOffsetsResponse)).partitions
+    except FlyqError as error:
+        code = kafka_code(error, GROUP_ERRORS)
+        if code is Code.COORDINATOR_NOT_AVAILABLE:  # not every client retries that here
+            code = Code.NOT_COORDINATOR
+    # The partitions repeat the group's error: a client that overlooked it would reset its position.
+    results = (
+        (o.topic, t.PartitionOffset(o.partition, o.offset, o.leader_epoch, text(o.metadata), code or _code(o)))
+        for o in offsets
+    )
+    return t.GroupOffsets(query.group_id, [t.TopicOffsets(*item) for item in by_topic(results).items()], code)
+
+
+async def offset_delete(call: Call, request: t.OffsetDeleteRequest) -> t.OffsetDeleteResponse:
+    offsets = [NamedOffset(topic=x.name, partition=p.partition_index) for x in request.topics for p in x.partitions]
+    deleted = await call.run(DeleteOffsetsRequest(group_id(request.group_id), offsets), NamedOffsetsResponse)
+    return t.OffsetDeleteResponse(topics=_results(deleted.partitions))
+
+
+APIS = (
+    api(8, "OffsetCommit", (2, 9), 8, t.OffsetCommitRequest, t.OffsetCommitResponse, offset_commit, pipelined=True),
+    api(9, "OffsetFetch", (1, 9), 6, t.OffsetFetchRequest, t.OffsetFetchResponse, offset_fetch),
+    api(47, "OffsetDelete", (0, 0), None, t.OffsetDeleteRequest, t.OffsetDeleteResponse, offset_delete,
+        errors=GROUP_ERRORS),
+)  # fmt: skip

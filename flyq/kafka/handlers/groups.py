@@ -1,0 +1,198 @@
+"""Group membership: FindCoordinator, the classic protocol and ConsumerGroupHeartbeat."""
+
+from __future__ import annotations
+
+from uuid import uuid4
+
+from flyq.kafka.api import api
+from flyq.kafka.errors import NO_TRANSACTIONS, Code, kafka_code
+from flyq.kafka.handlers.group_common import (
+    GROUP_ERRORS,
+    by_topic,
+    group_id,
+    optional_bytes,
+    optional_text,
+    paced,
+    text,
+)
+from flyq.kafka.session import Call
+from flyq.kafka.tables import groups as t
+from flyq.model.errors import (
+    BrokerBusy,
+    FlyqError,
+    InvalidConfig,
+    InvalidRequest,
+    NotAuthorized,
+    NotAvailable,
+    NotReady,
+    UnknownMember,
+    error_from_code,
+)
+from flyq.model.limits import MAX_MEMBER_ID
+from flyq.model.messages import kafka_group as k
+from flyq.model.messages.core import Result
+from flyq.model.messages.group import JOIN, GroupHeartbeatResponse
+from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
+from flyq.model.security import ResourceKind
+
+_GROUP_KEY, _TRANSACTION_KEY = 0, 1
+_FIND_ERRORS = {
+    kind: Code.COORDINATOR_NOT_AVAILABLE if code is Code.NOT_COORDINATOR else code
+    for kind, code in GROUP_ERRORS.items()
+}
+_JOIN_ERRORS = {
+    **GROUP_ERRORS,
+    BrokerBusy: Code.COORDINATOR_LOAD_IN_PROGRESS,
+    NotReady: Code.COORDINATOR_LOAD_IN_PROGRESS,
+    InvalidConfig: Code.UNSUPPORTED_ASSIGNOR,
+}
+
+
+async def find_coordinator(call: Call, request: t.FindCoordinatorRequest) -> t.FindCoordinatorResponse:
+    if call.version >= 4:
+        found = [await _coordinator(call, request.key_type, key) async for key in paced(request.coordinator_keys)]
+        return t.FindCoordinatorResponse(coordinators=found)
+    one = await _coordinator(call, request.key_type, request.key)
+    return t.FindCoordinatorResponse(0, one.error_code, one.error_message, one.node_id, one.host, one.port)
+
+
+async def _coordinator(call: Call, key_type: int, key: str) -> t.Coordinator:
+    if key_type == _TRANSACTION_KEY:
+        return t.Coordinator(key, error_code=Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, error_message=NO_TRANSACTIONS)
+    try:
+        if key_type != _GROUP_KEY:
+            raise InvalidRequest(f"coordinator key type {key_type} is not supported")
+        found = await call.run(FindCoordinatorRequest(group_id(key)), FindCoordinatorResponse)
+        node = call.nodes().get(found.coordinator)
+        if node is None:
+            raise NotAvailable(found.message or f"the coordinator, broker {found.coordinator}, has no Kafka listener")
+    except FlyqError as error:
+        return t.Coordinator(key, error_code=kafka_code(error, _FIND_ERRORS), error_message=error.message)
+    return t.Coordinator(key, found.coordinator, node.host, node.port)
+
+
+async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResponse:
+    message = k.JoinGroupRequest(
+        group_id(request.group_id),
+        request.member_id.encode(),
+        request.protocol_type.encode(),
+        tuple((protocol.name.encode(), protocol.metadata) for protocol in request.protocols),
+        request.session_timeout_ms,
+        request.rebalance_timeout_ms if request.rebalance_timeout_ms >= 0 else max(0, request.session_timeout_ms),
+        optional_bytes(request.group_instance_id),
+        require_member_id=call.version >= 4,
+        can_skip_assignment=call.version >= 9,
+    )
+    if len(message.member) > MAX_MEMBER_ID:  # issued by Kafka, before the client was moved to FlyQ
+        raise UnknownMember
+    try:
+        joined = await call.run(message, k.JoinGroupResponse)
+    except FlyqError as error:
+        member_id = text(error.details.get("member", message.member))
+        return t.JoinGroupResponse(error_code=kafka_code(error, _JOIN_ERRORS), member_id=member_id)
+    return t.JoinGroupResponse(
+        generation_id=joined.generation.number,
+        protocol_type=text(joined.generation.protocol_type),
+        protocol_name=text(joined.generation.protocol),
+        leader=text(joined.generation.leader),
+        skip_assignment=joined.skip_assignment,
+        member_id=text(joined.member),
+        members=[t.JoinedMember(text(m), optional_text(instance), data) for m, instance, data in joined.members],
+    )
+
+
+async def sync_group(call: Call, request: t.SyncGroupRequest) -> t.SyncGroupResponse:
+    message = k.SyncGroupRequest(
+        *_sender(request),
+        [(item.member_id.encode(), item.assignment) for item in request.assignments],
+        optional_bytes(request.protocol_type),
+        optional_bytes(request.protocol_name),
+    )
+    synced = await call.run(message, k.SyncGroupResponse)
+    return t.SyncGroupResponse(
+        protocol_type=text(synced.generation.protocol_type),
+        protocol_name=text(synced.generation.protocol),
+        assignment=synced.assignment,
+    )
+
+
+async def heartbeat(call: Call, request: t.HeartbeatRequest) -> t.HeartbeatResponse:
+    await call.run(k.ClassicHeartbeatRequest(*_sender(request)), Result)
+    return t.HeartbeatResponse()
+
+
+def _sender(request: t.SyncGroupRequest | t.HeartbeatRequest) -> tuple[bytes, bytes, int, bytes | None]:
+    instance = optional_bytes(request.group_instance_id)
+    return group_id(request.group_id), request.member_id.encode(), request.generation_id, instance
+
+
+async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupResponse:
+    members = request.members if call.version >= 3 else [t.LeavingMember(request.member_id)]
+    kind = k.LeaveGroupRequest if len(members) == 1 and members[0].member_id else k.EvictMembersRequest
+    ids = [(member.member_id.encode(), optional_bytes(member.group_instance_id)) for member in members]
+    left = await call.run(kind(group_id(request.group_id), ids), k.LeaveGroupResponse)
+    results = [
+        t.LeaveResult(member.member_id, member.group_instance_id, kafka_code(result.error, GROUP_ERRORS))
+        for member, result in zip(members, left.members, strict=True)
+    ]
+    return t.LeaveGroupResponse(error_code=results[0].error_code if call.version < 3 else 0, members=results)
+
+
+async def consumer_heartbeat(call: Call, request: t.ConsumerGroupHeartbeatRequest) -> t.ConsumerGroupHeartbeatResponse:
+    message = _consumer_request(call, request)
+    try:
+        result = await call.run(message, GroupHeartbeatResponse)
+    except NotAuthorized as error:
+        if error.details.get("kind") != ResourceKind.TOPIC:
+            raise
+        return t.ConsumerGroupHeartbeatResponse(error_code=Code.TOPIC_AUTHORIZATION_FAILED, error_message=error.message)
+    if result.error:
+        raise error_from_code(result.error, result.message)
+    topics = [t.TopicPartitions(call.broker.topic_uuid(key), ids) for key, ids in by_topic(result.assigned).items()]
+    return t.ConsumerGroupHeartbeatResponse(
+        member_id=text(message.member),
+        member_epoch=result.epoch,
+        heartbeat_interval_ms=result.heartbeat_ms,
+        assignment=t.Assignment(topics) if result.epoch > 0 else None,
+    )
+
+
+def _consumer_request(call: Call, request: t.ConsumerGroupHeartbeatRequest) -> k.ConsumerHeartbeatRequest:
+    names, pattern, member_id = request.subscribed_topic_names, request.subscribed_topic_regex, request.member_id
+    if request.member_epoch == JOIN:
+        if request.rebalance_timeout_ms < 0 or request.topic_partitions or (names is None and pattern is None):
+            raise InvalidRequest("a joining member must send its rebalance timeout and subscription, and own nothing")
+        if not member_id and call.version == 0:
+            member_id = str(uuid4())
+    owned = [
+        (topic_id, partition)
+        for topic in request.topic_partitions or ()
+        if (topic_id := call.broker.id_of_uuid(topic.topic_id)) is not None
+        for partition in topic.partitions
+    ]
+    return k.ConsumerHeartbeatRequest(
+        group_id(request.group_id),
+        member_id.encode(),
+        request.member_epoch,
+        None if request.topic_partitions is None else owned,
+        None if names is None else list(names),
+        None if pattern is None else pattern.encode(),
+        max(0, request.rebalance_timeout_ms),
+        optional_bytes(request.instance_id),
+        "sticky" if request.server_assignor == "uniform" else request.server_assignor or "",
+    )
+
+
+APIS = (
+    api(10, "FindCoordinator", (0, 6), 3, t.FindCoordinatorRequest, t.FindCoordinatorResponse, find_coordinator),
+    api(11, "JoinGroup", (0, 9), 6, t.JoinGroupRequest, t.JoinGroupResponse, join_group,
+        throttled=False, errors=_JOIN_ERRORS),
+    api(12, "Heartbeat", (0, 4), 4, t.HeartbeatRequest, t.HeartbeatResponse, heartbeat,
+        throttled=False, errors=GROUP_ERRORS),
+    api(13, "LeaveGroup", (0, 5), 4, t.LeaveGroupRequest, t.LeaveGroupResponse, leave_group,
+        throttled=False, errors=GROUP_ERRORS),
+    api(14, "SyncGroup", (0, 5), 4, t.SyncGroupRequest, t.SyncGroupResponse, sync_group,
+        throttled=False, errors=GROUP_ERRORS),
+    api(68, "ConsumerGroupHeartbeat", (0, 1), 0, t.ConsumerGroupHeartbeatRequest, t.ConsumerGroupHeartbeatResponse,
+        consumer_heartbeat, throttled=False, errors=_JOIN_ERRORS),
+)  # fmt: skip

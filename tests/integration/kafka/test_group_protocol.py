@@ -1,0 +1,199 @@
+"""The group APIs, request by request."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+import flyq
+from flyq.app.broker import Broker
+from flyq.groups.classic.consumer_protocol import encode_assignment, encode_subscription
+from flyq.kafka.errors import Code
+from flyq.kafka.tables import group_admin as a
+from flyq.kafka.tables import group_offsets as o
+from flyq.kafka.tables import groups as g
+from flyq.model.errors import GroupHasMembers, InvalidRequest
+from tests.support.cluster import TIMEOUT
+from tests.support.kafka import RawClient, kafka_broker, raw_client
+
+JOIN = g.JoinGroupRequest(
+    "g", 60_000, 60_000, "", None, "consumer", [g.JoinProtocol("range", encode_subscription(["t"]))]
+)
+CONSUMER_JOIN = g.ConsumerGroupHeartbeatRequest("g", "m", 0, None, None, 60_000, ["t"], topic_partitions=[])
+ASSIGNMENT = encode_assignment({"t": [0, 1]})
+T0, T1 = flyq.TopicPartition("t", 0), flyq.TopicPartition("t", 1)
+
+
+@pytest.fixture
+async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
+    async with kafka_broker(tmp_path) as broker:
+        yield broker
+
+
+@pytest.fixture
+async def client(broker: Broker) -> AsyncIterator[flyq.Client]:
+    async with flyq.connect(broker.address) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 2}, "u": None})
+        yield client
+
+
+@pytest.fixture
+async def raw(broker: Broker, client: flyq.Client) -> AsyncIterator[RawClient]:
+    async with raw_client(broker.kafka_address) as raw:
+        yield raw
+
+
+async def stable_member(raw: RawClient) -> str:
+    first = await raw.call(JOIN)
+    assert first.error_code == Code.MEMBER_ID_REQUIRED
+    member = first.member_id
+    joined = await raw.call(replace(JOIN, member_id=member))
+    assert (joined.generation_id, joined.leader, joined.protocol_name) == (1, member, "range")
+    synced = await raw.call(g.SyncGroupRequest("g", 1, member, assignments=[g.MemberAssignment(member, ASSIGNMENT)]))
+    assert synced.assignment == ASSIGNMENT
+    return member
+
+
+def commit_request(offset: int, member: str = "", generation: int = -1, topic: str = "t", metadata: str = "") -> Any:
+    return o.OffsetCommitRequest(
+        "g", generation, member, topics=[o.CommitTopic(topic, [o.CommitPartition(0, offset, 3, metadata)])]
+    )
+
+
+async def commit(raw: RawClient, *arguments: Any, **options: Any) -> int:
+    return (await raw.call(commit_request(*arguments, **options))).topics[0].partitions[0].error_code
+
+
+async def offsets(raw: RawClient) -> dict[tuple[str, int], int]:
+    [group] = (await raw.call(o.OffsetFetchRequest(groups=[o.GroupQuery("g")]))).groups
+    assert not group.error_code
+    return {(t.name, p.partition_index): p.committed_offset for t in group.topics for p in t.partitions}
+
+
+async def heartbeat_until(raw: RawClient, response: Any, partitions: int) -> Any:
+    async with asyncio.timeout(TIMEOUT):
+        while sum(len(topic.partitions) for topic in response.assignment.topic_partitions) != partitions:
+            await asyncio.sleep(0.02)
+            response = await raw.call(g.ConsumerGroupHeartbeatRequest("g", "m", response.member_epoch))
+    return response
+
+
+async def test_find_coordinator(broker: Broker, raw: RawClient) -> None:
+    old = await raw.call(g.FindCoordinatorRequest("g"), 0)
+    assert f"{old.host}:{old.port}" == broker.kafka_address
+    batch = await raw.call(g.FindCoordinatorRequest(coordinator_keys=["g", "x" * 256]))
+    assert [(c.node_id, c.error_code) for c in batch.coordinators] == [(old.node_id, 0), (-1, Code.INVALID_GROUP_ID)]
+    assert (await raw.call(g.FindCoordinatorRequest("tx", 1), 2)).error_code == 53
+
+
+async def test_invalid_joins(raw: RawClient) -> None:
+    for request, code in [
+        (replace(JOIN, group_id=""), Code.INVALID_GROUP_ID),
+        (replace(JOIN, session_timeout_ms=5_999), Code.INVALID_SESSION_TIMEOUT),
+        (replace(JOIN, protocols=[]), Code.INCONSISTENT_GROUP_PROTOCOL),
+        (replace(JOIN, member_id="gone"), Code.UNKNOWN_MEMBER_ID),
+        (replace(JOIN, member_id="x" * 65), Code.UNKNOWN_MEMBER_ID),
+        (replace(JOIN, protocols=[g.JoinProtocol("a", bytes(300_000))] * 2), Code.INVALID_REQUEST),
+        (replace(CONSUMER_JOIN, server_assignor="nope"), Code.UNSUPPORTED_ASSIGNOR),
+        (replace(CONSUMER_JOIN, subscribed_topic_regex="("), Code.INVALID_REGULAR_EXPRESSION),
+        (replace(CONSUMER_JOIN, subscribed_topic_names=None), Code.INVALID_REQUEST),
+        (replace(CONSUMER_JOIN, member_epoch=7), Code.UNKNOWN_MEMBER_ID),
+    ]:
+        assert (await raw.call(request)).error_code == code
+    assert not (await raw.call(a.ListGroupsRequest())).groups
+
+
+async def test_native_administration_of_a_classic_group(client: flyq.Client, raw: RawClient) -> None:
+    member = await stable_member(raw)
+    assert await commit(raw, 0, member, 1) == 0
+    described = (await client.admin.describe_groups(["g"]))[b"g"]
+    assert described.state == "stable"
+    assert [(m.client_id, m.topics, m.assigned) for m in described.members] == [("raw", ["t"], [T0, T1])]
+    with pytest.raises(GroupHasMembers):
+        await client.admin.reset_group_offsets("g", {T0: 0})
+    with pytest.raises(InvalidRequest, match="classic protocol"):
+        async with client.consumer("t", group_id="g", auto_offset_reset="earliest") as consumer:
+            await asyncio.wait_for(anext(aiter(consumer)), TIMEOUT)
+    assert (await raw.call(CONSUMER_JOIN)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+    assert await client.admin.remove_group_members("g") == 1
+    assert (await raw.call(g.HeartbeatRequest("g", 1, member))).error_code == Code.UNKNOWN_MEMBER_ID
+
+
+async def test_kafka_administration_of_a_classic_group(raw: RawClient) -> None:
+    member = await stable_member(raw)
+    assert [await commit(raw, 5, member, 1, topic) for topic in "tuv"] == [0, 0, 3]
+    assert [await commit(raw, 6, member, 2), await commit(raw, 6, "other", 1), await commit(raw, 6)] == [22, 25, 25]
+    assert list((await raw.call(a.ListGroupsRequest(["STABLE"]))).groups) == [
+        a.ListedGroup("g", "consumer", "Stable", "classic")
+    ]
+    assert not (await raw.call(a.ListGroupsRequest(types_filter=["consumer"]))).groups
+    group, missing = (await raw.call(a.DescribeGroupsRequest(["g", "x"]), 5)).groups
+    assert [(m.client_host, m.member_assignment) for m in group.members] == [("/127.0.0.1", ASSIGNMENT)]
+    assert (missing.error_code, missing.group_state) == (0, "Dead")
+    assert (await raw.call(a.ConsumerGroupDescribeRequest(["g"]))).groups[0].error_code == Code.GROUP_ID_NOT_FOUND
+    deleted = await raw.call(
+        o.OffsetDeleteRequest("g", [o.DeleteTopic(name, [o.DeletePartition(0)]) for name in "tuv"])
+    )
+    assert [topic.partitions[0].error_code for topic in deleted.topics] == [86, 0, 3]
+    assert await offsets(raw) == {("t", 0): 5}
+    assert [r.error_code for r in (await raw.call(a.DeleteGroupsRequest(["g", "x"]))).results] == [68, 69]
+    assert [(await raw.call(g.LeaveGroupRequest("g", member), 1)).error_code for _ in range(2)] == [0, 25]
+    assert (await raw.call(a.DeleteGroupsRequest(["g"]))).results[0].error_code == 0
+    assert await offsets(raw) == {}
+
+
+async def test_commits_without_membership(client: flyq.Client, raw: RawClient) -> None:
+    for offset in range(50, 0, -1):
+        raw.send(commit_request(offset))
+    assert not any([(await raw.receive()).topics[0].partitions[0].error_code for _ in range(50)])
+    assert await offsets(raw) == {("t", 0): 1}
+    assert await commit(raw, 9, metadata="x" * 4097) == Code.OFFSET_METADATA_TOO_LARGE
+    metadata = "x" * 4095 + "\0"
+    assert await commit(raw, 0, metadata=metadata) == 0
+    await client.admin.import_group_offsets(await client.admin.export_group_offsets("g"), "copy")
+    fetched = await raw.call(o.OffsetFetchRequest("copy", [o.TopicQuery("t", [0, 1, 99])]), 1)
+    assert [(p.committed_offset, p.metadata, p.error_code) for p in fetched.topics[0].partitions] == [
+        (0, metadata, 0),
+        (-1, "", 0),
+        (-1, "", 0),
+    ]
+    assert await commit(raw, -1) == 0
+    assert await offsets(raw) == {}
+
+
+async def test_pattern_subscription_follows_topics(client: flyq.Client, raw: RawClient) -> None:
+    join = replace(CONSUMER_JOIN, instance_id="i", subscribed_topic_regex="log[[:digit:]]")
+    while (response := await raw.call(join)).error_code == Code.COORDINATOR_LOAD_IN_PROGRESS:
+        pass
+    response = await heartbeat_until(raw, response, 2)
+    await client.admin.create_topics(["log1", "log22"])
+    response = await heartbeat_until(raw, response, 3)
+    [member] = (await raw.call(a.ConsumerGroupDescribeRequest(["g"]))).groups[0].members
+    assert (list(member.subscribed_topic_names), member.subscribed_topic_regex) == (["t"], "log[[:digit:]]")
+    assert [topic.topic_name for topic in member.assignment.topic_partitions] == ["t", "log1"]
+    assert (await raw.call(JOIN)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+    epoch = response.member_epoch
+    assert [await commit(raw, 1, "m", epoch), await commit(raw, 2, "m", epoch + 9)] == [0, Code.STALE_MEMBER_EPOCH]
+    assert (await raw.call(g.ConsumerGroupHeartbeatRequest("g", "m", epoch + 9))).error_code == Code.FENCED_MEMBER_EPOCH
+    nothing = g.ConsumerGroupHeartbeatRequest("g", "m", epoch, subscribed_topic_names=[], subscribed_topic_regex="")
+    await heartbeat_until(raw, await raw.call(nothing), 0)
+    assert (await raw.call(g.ConsumerGroupHeartbeatRequest("g", "m", -2, "i"))).member_epoch == -2
+    assert (await raw.call(g.LeaveGroupRequest("g", members=[g.LeavingMember("", "i")]))).members[0].error_code == 0
+    assert (await raw.call(a.ConsumerGroupDescribeRequest(["g"]))).groups[0].group_state == "Empty"
+
+
+async def test_restart_keeps_a_stable_group_and_accepts_new_commits(tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
+        async with flyq.connect(broker.address) as client:
+            await client.admin.create_topics({"t": {"num_partitions": 2}})
+        member = await stable_member(raw)
+        assert [await commit(raw, offset, member, 1) for offset in (1, 2)] == [0, 0]
+    async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
+        assert (await raw.call(g.SyncGroupRequest("g", 1, member))).assignment == ASSIGNMENT
+        assert await commit(raw, 3, member, 1) == 0
+        assert await offsets(raw) == {("t", 0): 3}
