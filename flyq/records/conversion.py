@@ -24,18 +24,12 @@ _LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
 
 
 class Part(NamedTuple):
-    """A range of offsets: one batch, or the reason why the range cannot be converted."""
+    """A range of offsets: one batch and its approximate uncompressed size, or why the range cannot be converted."""
 
     base_offset: int
     next_offset: int
     data: Buffer
     error: str = ""
-
-
-class Conversion(NamedTuple):
-    """Contiguous parts that cover the source batch, and the number of uncompressed bytes that it took to get them."""
-
-    parts: list[Part]
     plain_size: int = 0
 
 
@@ -50,22 +44,21 @@ def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     return False
 
 
-def convert(batch: Buffer, header: BatchHeader, magic: int, limit: int = MAX_BATCH_BYTES) -> Conversion:
+def convert(batch: Buffer, header: BatchHeader, magic: int, limit: int = MAX_BATCH_BYTES) -> list[Part]:
     """Convert a checked batch to the other format, `magic`, splitting it into batches of at most `limit` bytes."""
     target = BatchHeader(*header[:3], magic, 0, header.attributes & ~HOLE, *header[6:])
     first, following, codec = header.base_offset, header.next_offset, header.codec
     if not header.record_count:
-        return Conversion([Part(first, following, emptied_batch(target))])
+        return [Part(first, following, emptied_batch(target))]
     try:
         body = plain_body(batch, header)
-        size = len(body)
         converted = _transcoded(body, target, codec) if accelerator.ENABLED else None
         if converted is not None and len(converted) <= limit:
-            return Conversion([Part(first, following, converted)], size)
+            return [Part(first, following, converted, "", len(body))]
         del body, converted
-        return Conversion(_encoded(target, decode_columns(batch, header), codec, limit), size)
+        return _encoded(target, decode_columns(batch, header), codec, limit)
     except (CorruptBatch, UnsupportedCodec) as error:
-        return Conversion([Part(first, following, b"", error.message)])
+        return [Part(first, following, b"", error.message)]
 
 
 def _transcoded(body: Buffer, target: BatchHeader, codec: int) -> bytearray | None:
@@ -101,7 +94,7 @@ def _encoded_whole(target: BatchHeader, columns: Columns, codec: int, limit: int
     else:
         body = encode_body(columns.timestamps, columns.keys, columns.values, columns.headers, columns.offsets)
     if len(body) <= MAX_DECOMPRESSED_BYTES and len(batch := with_body(target, body, codec, fast=True)) <= limit:
-        return Part(*span, batch)
+        return Part(*span, batch, "", len(body))
     return Part(*span, b"", f"a record of {len(body)} bytes does not fit into a batch of {limit} bytes")
 
 

@@ -8,6 +8,10 @@ from aiokafka.record.default_records import DefaultRecordBatch, _DefaultRecordBa
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
+from flyq.model.errors import error_from_code
+from flyq.model.messages.core import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
 from flyq.records.header import HEADER_SIZE, iter_headers, pack_header, parse_header
 from flyq.records.message import StoredRecord
 
@@ -46,3 +50,30 @@ def kafka_records(data: Buffer) -> list[StoredRecord]:
 def sample(count: int, timestamp: int = 1000) -> list[StoredRecord]:
     headers = (("trace", b"abc"), ("größe", None), ("trace", b""))
     return [StoredRecord(n, timestamp + n, b"k%d" % n, b"%d" % n + bytes(100), headers[: n % 4]) for n in range(count)]
+
+
+async def produce_batch(connection: ClientConnection, topic_id: int, batch: bytes) -> int:
+    """Append a batch of either format to partition 0 through the native port, and return its offset."""
+    request = ProduceRequest([ProducePartition(topic_id, 0, len(batch))], format=parse_header(batch).magic)
+    response, _ = await connection.start_call(apis.PRODUCE, request, [batch])
+    (result,) = response.partitions
+    if result.error:
+        raise error_from_code(result.error, result.message, result.details)
+    return result.base_offset
+
+
+async def fetch_batches(connection: ClientConnection, topic_id: int, *formats: int) -> bytes:
+    """Read partition 0 from offset 0 to its end, and check that the batches are contiguous."""
+    data, offset = b"", 0
+    while True:
+        request = FetchRequest([FetchPartition(topic_id, 0, offset)], 0, formats=formats)
+        response, payload = await connection.start_call(apis.FETCH, request)
+        (result,) = response.partitions
+        if result.error:
+            raise error_from_code(result.error, result.message, result.details)
+        for _, header in iter_headers(payload):
+            assert header.base_offset == offset
+            offset = header.next_offset
+        data += payload
+        if offset == result.high_watermark:
+            return data

@@ -23,12 +23,12 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
-from flyq.records.conversion import Conversion, Part, convert, needs_conversion
+from flyq.records.conversion import Part, convert, needs_conversion
 from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
 from flyq.secondary.search import Found, Query
 
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
-"""Conversion for one response stops after about this many bytes."""
+"""Conversion for one response stops after about this many uncompressed bytes."""
 CACHE_BYTES = 16 * MIB
 _CACHED_PART_OVERHEAD = 600
 _THREADS = 2
@@ -48,10 +48,11 @@ _T = TypeVar("_T")
 
 
 class ConvertedRead(NamedTuple):
-    """Whole batches, and the offset after them."""
+    """Whole batches, the offset after them, and the uncompressed size of those that were converted."""
 
     data: Buffer
     next_offset: int
+    plain_size: int
 
 
 class ConversionCache:
@@ -60,25 +61,25 @@ class ConversionCache:
     def __init__(self, limit: int = CACHE_BYTES) -> None:
         self.size = 0
         self._limit = limit
-        self._entries: OrderedDict[_Key, tuple[Conversion, int]] = OrderedDict()
+        self._entries: OrderedDict[_Key, tuple[list[Part], int]] = OrderedDict()
         self._lock = threading.Lock()
 
-    def convert(self, partition: PartitionId, batch: Buffer, header: BatchHeader, magic: int) -> Conversion:
+    def convert(self, partition: PartitionId, batch: Buffer, header: BatchHeader, magic: int) -> list[Part]:
         """Return the cached conversion of a batch, or convert it."""
         key = partition, header.base_offset, header.leader_epoch, header.crc  # compaction changes only the CRC
         with self._lock:
             if key in self._entries:
                 self._entries.move_to_end(key)
                 return self._entries[key][0]
-        conversion = convert(batch, header, magic)
-        size = sum([len(part.data) + _CACHED_PART_OVERHEAD for part in conversion.parts])
+        parts = convert(batch, header, magic)
+        size = sum([len(part.data) + _CACHED_PART_OVERHEAD for part in parts])
         with self._lock:
             if size <= self._limit and key not in self._entries:
-                self._entries[key] = conversion, size
+                self._entries[key] = parts, size
                 self.size += size
                 while self.size > self._limit:
                     self.size -= self._entries.popitem(last=False)[1][1]
-        return conversion
+        return parts
 
 
 class Converter:
@@ -91,12 +92,10 @@ class Converter:
         self._jobs = asyncio.Semaphore(_JOBS)
         self._waiting_bytes = 0
         self._inline_cost = 0
-        self._stopped = False
 
-    def stop(self) -> None:
-        """Let the threads end after their current jobs."""
-        self._stopped = True
-        self._threads.shutdown(wait=False)
+    def join(self) -> None:
+        """Refuse further jobs, and block until the threads have exited."""
+        self._threads.shutdown()
 
     @property
     def is_busy(self) -> bool:
@@ -203,9 +202,10 @@ class Converter:
             self._waiting_bytes -= size
 
     def _run(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
-        if self._stopped:
-            raise BrokerBusy("the broker is shutting down")
-        return asyncio.get_running_loop().run_in_executor(self._threads, work)
+        try:
+            return asyncio.get_running_loop().run_in_executor(self._threads, work)
+        except RuntimeError as error:  # after `join`, or if no thread can be started
+            raise BrokerBusy(f"records cannot be converted now: {error}") from None
 
     def _forwards(
         self, partition: PartitionId, formats: tuple[int, ...], offset: int, data: Buffer, max_bytes: int
@@ -213,25 +213,21 @@ class Converter:
         parts = self._parts(partition, _batches([data]), formats)
         taken = _take((part for part in parts if part.next_offset > offset), max_bytes)
         joined = taken[0].data if len(taken) == 1 else b"".join([part.data for part in taken])
-        return ConvertedRead(joined, taken[-1].next_offset)
+        return ConvertedRead(joined, taken[-1].next_offset, sum([part.plain_size for part in taken]))
 
     def _parts(
         self, partition: PartitionId, batches: Iterable[_Batch], formats: tuple[int, ...], *, descending: bool = False
     ) -> Iterator[Part]:
-        """Convert batches as they are consumed, up to `RESPONSE_BYTES` of uncompressed data."""
+        """Convert batches as they are consumed."""
         magic = next((magic for magic in ALL_FORMATS if magic in formats), None)
         if magic is None:
             raise InvalidRequest(f"formats must include 2 or 3, got {list(formats)}")
-        done = 0
         for header, batch in batches:
             if header.magic in formats:
                 yield Part(header.base_offset, header.next_offset, batch)
                 continue
-            parts, size = self._cache.convert(partition, batch, header, magic)
+            parts = self._cache.convert(partition, batch, header, magic)
             yield from reversed(parts) if descending else parts
-            done += size
-            if done >= RESPONSE_BYTES:
-                return
 
 
 def _batches(buffers: Iterable[Buffer]) -> Iterator[_Batch]:
@@ -244,6 +240,7 @@ def _batches(buffers: Iterable[Buffer]) -> Iterator[_Batch]:
 def _take(parts: Iterable[Part], max_bytes: int) -> list[Part]:
     """Return the leading parts that fit, at least one."""
     taken: list[Part] = []
+    plain_size = 0
     for part in parts:
         max_bytes -= len(part.data)
         if taken and (part.error or max_bytes < 0):
@@ -256,4 +253,7 @@ def _take(parts: Iterable[Part], max_bytes: int) -> list[Part]:
                 {"offset": part.base_offset, "next": part.next_offset, "conversion": True},
             )
         taken.append(part)
+        plain_size += part.plain_size
+        if plain_size >= RESPONSE_BYTES:
+            break
     return taken

@@ -83,3 +83,7 @@ class BrokerServices:
     def stop(self) -> None:
         """Complete all waiting fetches."""
         self._fetch.stop()
+
+    def join(self) -> None:
+        """Block until the services' own threads have exited."""
+        self._fetch.converter.join()

@@ -57,7 +57,6 @@ class FetchHandler:
         """Answer everybody who sleeps, with nothing: there is another broker, or a next start."""
         for fetch in list(self.sleeping):
             fetch.answer_empty()
-        self.converter.stop()
 
     def is_pressed(self) -> bool:
         """Too many bytes wait for peers who do not read: no more are added."""
@@ -183,6 +182,7 @@ class WaitingFetch:
         self._handler = handler
         self._slots = [_Slot(wanted) for wanted in message.partitions]
         self._formats = message.formats
+        self._converted = 0
         self._max_bytes = max_bytes
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
         self._loop = asyncio.get_running_loop()
@@ -314,9 +314,10 @@ class WaitingFetch:
             slot.next_offset = result.next_offset
             self._total += size
             if isinstance(result, ConvertedRead):
-                # Respond early instead of holding this data while waiting for a thread.
-                limit = self._min_bytes if self._handler.converter.is_busy else RESPONSE_BYTES
-                self._max_bytes = min(self._max_bytes, limit)
+                self._converted += result.plain_size
+                # Respond early instead of holding this data during further conversions.
+                if self._converted >= RESPONSE_BYTES or self._handler.converter.is_busy:
+                    self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total))
 
     def _fail(self, slot: _Slot, error: FlyqError) -> None:
         slot.error = error
@@ -396,7 +397,7 @@ class WaitingFetch:
         self._read_from(0)
 
     def _forget_read(self) -> None:
-        self._total = 0
+        self._total = self._converted = 0
         for slot in self._slots:
             slot.size, slot.next_offset, slot.pieces = 0, slot.wanted.offset, []
 

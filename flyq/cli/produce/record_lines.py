@@ -152,7 +152,8 @@ def parse_json(line: bytes) -> Message:
             raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
         record.value = None
     headers = [(name, _plain("a header", value)) for name, value in record.headers or ()]
-    return Message(_plain("value", record.value), _plain("key", record.key), headers or None, record.timestamp)
+    timestamp = None if record.timestamp == -1 else record.timestamp  # a Kafka record without one
+    return Message(_plain("value", record.value), _plain("key", record.key), headers or None, timestamp)
 
 
 def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
@@ -163,7 +164,7 @@ def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
     headers = fields.get("headers")
     if "payload" in fields and fields.keys() <= _KCAT_FIELDS:
         fields["value"] = fields["payload"]
-        fields["timestamp"] = None if fields.get("ts") == -1 else fields.get("ts")
+        fields["timestamp"] = fields.get("ts")
         if isinstance(headers, list) and headers and isinstance(headers[0], str):
             fields["headers"] = [headers[at : at + 2] for at in range(0, len(headers), 2)]
     if isinstance(headers, dict):

@@ -3,11 +3,24 @@
 from __future__ import annotations
 
 from tests.fuzz.target import Target
-from tests.fuzz.targets import metadata, peers, protocol, raft, records, rest, secondary, security, storage, text
+from tests.fuzz.targets import (
+    kafka_records,
+    metadata,
+    peers,
+    protocol,
+    raft,
+    records,
+    rest,
+    secondary,
+    security,
+    storage,
+    text,
+)
 
 TARGETS: tuple[Target, ...] = (
     *text.TARGETS,
     *records.TARGETS,
+    *kafka_records.TARGETS,
     *protocol.TARGETS,
     *peers.TARGETS,
     *metadata.TARGETS,

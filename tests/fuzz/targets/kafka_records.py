@@ -32,7 +32,7 @@ def _converted(data: bytes) -> None:
     if not _is_small(data):
         return
     header = parse_header(data)
-    parts = convert(data, header, MAGIC + MAGIC_KAFKA - header.magic).parts
+    parts = convert(data, header, MAGIC + MAGIC_KAFKA - header.magic)
     assert (parts[0].base_offset, parts[-1].next_offset) == (header.base_offset, header.next_offset)
     try:
         records = decode_records(data, header)
@@ -75,7 +75,7 @@ def transcoded(data: bytes) -> None:
         raise
 
 
-_KAFKA = [bytes(convert(batch, parse_header(batch), MAGIC_KAFKA).parts[0].data) for batch in batches()]
+_KAFKA = [bytes(convert(batch, parse_header(batch), MAGIC_KAFKA)[0].data) for batch in batches()]
 BODIES = [
     bytes([header.record_count, header.last_offset_delta]) + batch[HEADER_SIZE : header.size]
     for batch in (*_KAFKA, *batches())

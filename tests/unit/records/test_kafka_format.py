@@ -45,10 +45,10 @@ def record_lists(draw: st.DrawFn) -> list[StoredRecord]:
 def parts_of(batch: bytes, limit: int = 2**24) -> list[Part]:
     """Convert with both implementations, which must agree."""
     header = check_batch(batch, 0, len(batch))
-    parts = convert(batch, header, 5 - header.magic, limit).parts
+    parts = convert(batch, header, 5 - header.magic, limit)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(accelerator, "ENABLED", False)
-        assert convert(batch, header, 5 - header.magic, limit).parts == parts
+        assert [part[:4] for part in convert(batch, header, 5 - header.magic, limit)] == [part[:4] for part in parts]
     return parts
 
 

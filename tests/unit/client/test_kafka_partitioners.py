@@ -1,0 +1,30 @@
+"""The Kafka partitioners choose the same partitions as Kafka's clients."""
+
+from __future__ import annotations
+
+from random import Random
+
+import confluent_kafka
+import pytest
+from aiokafka.partitioner import DefaultPartitioner
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flyq.client.partitioner import PARTITIONERS, murmur2, python_murmur2
+
+
+@given(st.binary(max_size=40))
+def test_both_murmur2_implementations_match_aiokafka(key: bytes) -> None:
+    assert murmur2(key) == python_murmur2(key) == DefaultPartitioner()(key, range(2**31), [])
+
+
+@pytest.mark.parametrize(
+    ("name", "oracle"), [("kafka-murmur2", confluent_kafka.murmur2), ("kafka-crc32", confluent_kafka.consistent)]
+)
+@pytest.mark.parametrize("count", [1, 6, 1009])
+def test_partitions_match_librdkafka(name: str, oracle, count: int) -> None:
+    random = Random(1)
+    keys = [random.randbytes(size) for size in range(100)]
+    partitioner = PARTITIONERS.get(name)(random)
+    expected = [oracle(key, count) for key in keys]
+    assert partitioner.for_keys(keys, count) == [partitioner.for_key(key, count) for key in keys] == expected
