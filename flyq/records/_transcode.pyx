@@ -1,15 +1,18 @@
 # cython: boundscheck=False, wraparound=False
 """Transcodes plain batch bodies between magic 2 and magic 3 without creating Python objects.
 
-Each function measures its output in one pass and writes it in a second, after `reserve` uninitialized bytes. It returns
+Each function validates in one pass and writes its output in a second, after `reserve` uninitialized bytes. It returns
 None for a body that is malformed or exceeds a limit; the caller then uses the Python decoders, which name the cause.
 """
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memcpy, memmove, memset
 
 from flyq.model import limits
+
+cdef extern from "Python.h":
+    const bint PY_LITTLE_ENDIAN
 
 cdef int64_t MAX_RECORDS = limits.MAX_RECORDS_PER_BATCH
 cdef int64_t MAX_HEADERS = limits.MAX_HEADERS_PER_RECORD
@@ -23,6 +26,7 @@ cdef enum:
     CBOR_TEXT = 3
     CBOR_ARRAY = 4
     CBOR_NULL = 0xF6
+    MAX_RECORD_GROWTH = 13  # in magic 2: length 5, attributes 1, timestamp 2, offset 3, null key 1, no headers 1
     RELEASE_GIL_BYTES = 256 * 1024  # for less, waiting to get the GIL back costs more than the work
 
 # After an error, a reader is at its end and `failed` stays set.
@@ -86,7 +90,9 @@ cdef inline int64_t read_head(Reader* reader, int major) noexcept nogil:
         return -1
     if first >> 5 != major or value > 27:
         return fail(reader)
-    if value >= 24:
+    if value == 24:
+        value = read_byte(reader)
+    elif value > 24:
         value = 0
         for _ in range(1 << (first & 3)):
             value = value << 8 | read_byte(reader)
@@ -103,8 +109,11 @@ cdef inline uint64_t read_little_endian(Reader* reader, int width) noexcept nogi
     cdef Field field = read_field(reader, width)
     cdef uint64_t value = 0
     cdef int64_t i
-    for i in range(field.size):
-        value |= <uint64_t>field.data[i] << 8 * i
+    if PY_LITTLE_ENDIAN and field.size == width:
+        memcpy(&value, field.data, width)
+    else:
+        for i in range(field.size):
+            value |= <uint64_t>field.data[i] << 8 * i
     return value
 
 
@@ -164,6 +173,9 @@ cdef inline void put_head(Writer* writer, int major, int64_t length) noexcept no
         put_byte(writer, CBOR_NULL)
     elif length < 24:
         put_byte(writer, major << 5 | length)
+    elif length < 256:
+        put_byte(writer, major << 5 | 24)
+        put_byte(writer, length)
     else:
         put_byte(writer, major << 5 | 24 + scale)
         for i in range((1 << scale) - 1, -1, -1):
@@ -179,7 +191,11 @@ cdef inline void put_little_endian(Writer* writer, uint64_t value, int width) no
     cdef int64_t at = writer.size
     cdef int i
     writer.size += width
-    if writer.size <= writer.capacity:
+    if writer.size > writer.capacity:
+        return
+    if PY_LITTLE_ENDIAN:
+        memcpy(writer.data + at, &value, width)
+    else:
         for i in range(width):
             writer.data[at + i] = <uint8_t>(value >> 8 * i)
 
@@ -308,68 +324,62 @@ cdef bint find_columns(Reader reader, int64_t count, Reader* columns) noexcept n
     return not reader.failed and reader.at == reader.end and pairs <= MAX_PAIRS
 
 
-cdef inline void put_record(
-    Writer* writer, int64_t timestamp, int64_t offset, Field key, Field value, Reader* headers
-) noexcept nogil:
-    put_byte(writer, 0)
-    put_varint(writer, timestamp)
-    put_varint(writer, offset)
-    put_sized(writer, key)
-    put_sized(writer, value)
-    if headers.at:
-        copy_headers(headers, writer, False)
-    else:
-        put_byte(writer, 0)
+cdef inline int64_t insert_length(Writer* writer, int64_t start, int64_t room) noexcept nogil:
+    """Put a record's length into the `room` bytes before it at `start`. Returns the bytes that the length took."""
+    cdef int64_t length = writer.size - start - room, width = 1
+    while length >> (7 * width - 1):
+        width += 1
+    if width != room and start + max(width, room) + length <= writer.capacity:
+        memmove(writer.data + start + width, writer.data + start + room, length)
+    writer.size = start
+    put_varint(writer, length)
+    writer.size += length
+    return width
 
 
-cdef bint write_records(const Reader* starts, int64_t count, int64_t last, Writer* writer) noexcept nogil:
+cdef int64_t write_records(Reader reader, int64_t count, int64_t last, Writer writer) noexcept nogil:
+    """Write columns as Kafka records. Returns the writer's size, or -1."""
     cdef Reader[5] columns
-    cdef Reader headers
-    cdef Writer measured
-    cdef Field value, key = Field(NULL, -1)
-    cdef int64_t number, offset, timestamp = 0, previous = -1
-    memcpy(columns, starts, sizeof(columns))
+    if not find_columns(reader, count, columns):
+        return -1
+    cdef Reader timestamps = columns[TIMESTAMPS], keys = columns[KEYS], values = columns[VALUES]
+    cdef Reader headers = columns[HEADERS], offsets = columns[OFFSETS]
+    cdef int64_t number, offset, start, previous = -1, width = 1
     for number in range(count):
-        offset = <int32_t>read_little_endian(&columns[OFFSETS], 4) if columns[OFFSETS].at else number
+        offset = <int32_t>read_little_endian(&offsets, 4) if offsets.at else number
         if not previous < offset <= last:
-            return False
-        previous = offset
-        if columns[TIMESTAMPS].at:
-            timestamp = <int64_t>read_little_endian(&columns[TIMESTAMPS], 8)
-        if columns[KEYS].at:
-            key = read_string(&columns[KEYS], CBOR_BYTES)
-        value = read_string(&columns[VALUES], CBOR_BYTES)
-        headers, measured = columns[HEADERS], Writer(NULL, 0, 0)
-        put_record(&measured, timestamp, offset, key, value, &columns[HEADERS])
-        put_varint(writer, measured.size)
-        if writer.capacity:
-            put_record(writer, timestamp, offset, key, value, &headers)
+            return -1
+        previous, start = offset, writer.size
+        writer.size += width  # usually that of the previous record's length
+        put_byte(&writer, 0)
+        put_varint(&writer, <int64_t>read_little_endian(&timestamps, 8) if timestamps.at else 0)
+        put_varint(&writer, offset)
+        put_sized(&writer, read_string(&keys, CBOR_BYTES) if keys.at else Field(NULL, -1))
+        put_sized(&writer, read_string(&values, CBOR_BYTES))
+        if headers.at:
+            copy_headers(&headers, &writer, False)
         else:
-            writer.size += measured.size
-    return columns[OFFSETS].at != NULL or count == last + 1
+            put_byte(&writer, 0)
+        if writer.size > writer.capacity:
+            return -1
+        width = insert_length(&writer, start, width)
+    return writer.size if writer.size <= writer.capacity and (offsets.at or count == last + 1) else -1
 
 
 def to_kafka(const uint8_t[::1] body not None, int32_t count, int32_t last_offset_delta, uint8_t reserve):
     """Return the magic 2 form of a magic 3 body."""
-    if not (body.shape[0] and 0 < count <= MAX_RECORDS):
+    if not 0 < count <= min(MAX_RECORDS, body.shape[0]):
         return None
     cdef Reader reader = Reader(&body[0], &body[0] + body.shape[0], False)
-    cdef Reader[5] columns
-    cdef Writer writer = Writer(NULL, 0, 0)
-    cdef bint valid, large = body.shape[0] >= RELEASE_GIL_BYTES
-    if large:
+    cdef int64_t size = reserve + body.shape[0] + MAX_RECORD_GROWTH * count
+    result = PyByteArray_FromStringAndSize(NULL, size)
+    cdef Writer writer = Writer(<uint8_t*>PyByteArray_AS_STRING(result), reserve, size)
+    if body.shape[0] >= RELEASE_GIL_BYTES:
         with nogil:
-            valid = find_columns(reader, count, columns) and write_records(columns, count, last_offset_delta, &writer)
+            size = write_records(reader, count, last_offset_delta, writer)
     else:
-        valid = find_columns(reader, count, columns) and write_records(columns, count, last_offset_delta, &writer)
-    if not valid:
+        size = write_records(reader, count, last_offset_delta, writer)
+    if size < 0:
         return None
-    cdef int64_t size = writer.size
-    result = PyByteArray_FromStringAndSize(NULL, reserve + size)
-    writer = Writer(<uint8_t*>PyByteArray_AS_STRING(result) + reserve, 0, size)
-    if large:
-        with nogil:
-            valid = write_records(columns, count, last_offset_delta, &writer)
-    else:
-        valid = write_records(columns, count, last_offset_delta, &writer)
-    return result if valid else None
+    del result[size:]
+    return result

@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 
 from flyq.model.errors import CorruptLog, InvalidBatch, NotAvailable
+from flyq.model.messages.core import ApiVersionsRequest
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
 from flyq.records.builder import encode_batch
 from flyq.records.reader import read_records
 from tests.compat.deployment import deploy, start
@@ -31,6 +34,12 @@ async def upgrade(cluster: ProcessCluster, *nodes: Node) -> None:
         await cluster.in_sync()
 
 
+async def forwarding(cluster: ProcessCluster, node: Node) -> ClientConnection:
+    connection = await cluster.open(node, 30)
+    await connection.start_call(apis.API_VERSIONS, ApiVersionsRequest(forward=True))
+    return connection
+
+
 async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "cluster") as cluster:
         client = await cluster.client()
@@ -41,11 +50,11 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
 
         async def produce(batch: bytes) -> int:
             """Write through a broker that forwards, and retry while the cluster settles after a restart."""
-            with closing(await cluster.open(entry, 30)) as connection:
+            with closing(await forwarding(cluster, entry)) as connection:
                 return await client._open_cluster().retrying(lambda: produce_batch(connection, topic_id, batch))
 
         async def fetch(*formats: int) -> bytes:
-            with closing(await cluster.open(entry, 30)) as connection:
+            with closing(await forwarding(cluster, entry)) as connection:
                 return await client._open_cluster().retrying(lambda: fetch_batches(connection, topic_id, *formats))
 
         await upgrade(cluster, entry)
