@@ -320,6 +320,7 @@ class BrokerCore:
     async def stop(self, clean: bool) -> None:
         """Metadata, then logs. Raises what keeps a clean stop from being clean; everything is closed all the same."""
         self.stopping = True
+        services = self._services
         self._services = self._pipeline = None
         if self._observation is not None:
             self._observation.stop()
@@ -328,6 +329,8 @@ class BrokerCore:
         clean = clean and self.failure is None
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(asyncio.to_thread, self._workers.shutdown)
+            if services is not None:
+                stack.push_async_callback(asyncio.to_thread, services.join)
             stack.push_async_callback(asyncio.to_thread, self._security.isolation.join)
             stack.push_async_callback(self._close_logs, clean)
             stack.push_async_callback(self._security.stop)

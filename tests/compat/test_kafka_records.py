@@ -82,4 +82,4 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
         with pytest.raises(CorruptLog, match="26 to 27 cannot be converted"):
             await fetch(3)
         await produce(kafka_batch(sample(1)))
-        assert (await release.run("flyq", *command, "--skip-corrupt")).splitlines()[-1] == "28 k0 1000"
+        assert (await CURRENT.run("flyq", *command, "--skip-corrupt")).splitlines()[-1] == "28 k0 1000"

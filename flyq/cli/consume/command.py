@@ -33,6 +33,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.host.clock import SystemClock
 from flyq.model.errors import (
     CorruptBatch,
+    CorruptLog,
     OffsetOutOfRange,
     UnknownTopicId,
     UnsupportedCodec,
@@ -234,7 +235,9 @@ async def copy_records(
         try:
             most = _BATCH if left is None else min(left, _BATCH)
             found = await consumer.getmany(timeout_ms=_POLL_MS, max_records=most)
-        except (CorruptBatch, UnsupportedCodec) as error:
+        except (CorruptBatch, CorruptLog, UnsupportedCodec) as error:
+            if isinstance(error, CorruptLog) and not error.details.get("conversion"):
+                raise  # skipping disk corruption could also skip intact records
             if not job.skip_corrupt:
                 raise type(error)(f"{error.message.partition(';')[0]}; use --skip-corrupt to skip it") from None
             for tp, offset in consumer.skip_corrupt().items():
