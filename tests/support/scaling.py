@@ -1,0 +1,52 @@
+"""Run the procedures of docs/operations/scaling.md on a `ProcessCluster` whose directory is named `new`."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import subprocess
+import sys
+
+from flyq.app.config import load_config
+from flyq.host.ports import free_ports
+from tests.support.cluster import Node, ProcessCluster
+from tests.support.commands import environment
+from tests.support.recipes import recipe
+
+
+def procedure(heading: str) -> str:
+    """The documented commands, with free loopback ports in place of the example hosts."""
+    ports = iter(free_ports(9))
+    text = recipe(heading, "scaling.md")
+    return re.sub(r"@[\d.]+", lambda _: f"@127.0.0.1:{next(ports)}:{next(ports)}:{next(ports)}", text)
+
+
+async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
+    """Run `flyq` commands and return both outputs."""
+    done = await asyncio.to_thread(
+        subprocess.run,
+        ["bash", "-ec", f'flyq() {{ "{sys.executable}" -m flyq "$@"; }}\n{script}'],
+        cwd=cluster.folder.parent,
+        env=environment(FLYQ_CONFIG=str(cluster.folder / "client.toml")),
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def adopt(cluster: ProcessCluster, broker_id: int) -> Node:
+    """Add the broker whose directory a command has written."""
+    listen = load_config(f"{cluster.folder}/{broker_id}/flyq.toml", {}, {})[0].listen
+    node = cluster.nodes[broker_id] = Node(cluster, broker_id, listen.host, listen.port)
+    return node
+
+
+async def refusal(node: Node, **settings: str) -> str:
+    """Start a broker that must exit with an error, and return its log."""
+    node.log.write_text("")
+    await node.launch(**settings)
+    node.wanted = False
+    assert await node.gone() != 0
+    return node.tail()
