@@ -389,7 +389,10 @@ class ServerConnection(BaseServerConnection):
                 self._count_unsent()
         else:
             frame = pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata)
-            self._outbox.add(frame, self._serving)
+            alone = self._in_flight == 1 and not self._serving  # no other response could share the write
+            self._outbox.add(frame, self._serving or alone)
+            if alone:
+                self._outbox.send()
 
     def _send_error(self, header: FrameHeader, error: Exception) -> int:
         if not isinstance(error, FlyqError):

@@ -12,10 +12,14 @@ from __future__ import annotations
 
 import msgspec
 
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB, MAX_METADATA, MAX_PAYLOAD
 from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.protocol.frame import FRAME_SIZE, FrameHeader, check_frame_crc, parse_frame_header
+
+if accelerator.ENABLED:
+    from flyq.protocol import _assembler
 
 __all__ = ["RECEIVE_BUFFER", "ByteBudget", "Frame", "FrameAssembler"]
 
@@ -129,6 +133,8 @@ class FrameAssembler:
         and its header if that is there."""
         at = 0
         shared = self._shared
+        if accelerator.ENABLED:
+            at = _assembler.cut(shared, end, self.max_metadata, self.max_payload, frames, Frame, FrameHeader)
         while end - at >= FRAME_SIZE:
             header = parse_frame_header(shared, self.max_metadata, self.max_payload, at)
             size = header.size

@@ -6,10 +6,15 @@ from typing import TypeVar
 
 import msgspec
 
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
+from flyq.model.limits import MAX_CBOR_DEPTH
 from flyq.model.messages.core import ErrorResponse, Message
+
+if accelerator.ENABLED:
+    from flyq.protocol import _codec
 
 M = TypeVar("M", bound=Message)
 
@@ -23,7 +28,7 @@ def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
     fields = msgspec.to_builtins(message, builtin_types=(bytes,))
     if throttle_ms:
         fields[THROTTLE] = throttle_ms
-    return encode(fields)
+    return (accelerator.ENABLED and _codec.encode(fields, MAX_CBOR_DEPTH)) or encode(fields)
 
 
 def decode_message(kind: type[M], data: Buffer) -> M:
@@ -34,7 +39,8 @@ def decode_message(kind: type[M], data: Buffer) -> M:
 def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
     """The same, with the `THROTTLE` of an answer, 0 = none."""
     try:
-        fields = decode(data)
+        if not accelerator.ENABLED or (fields := _codec.decode(data, MAX_CBOR_DEPTH)) is None:
+            fields = decode(data)
         message = msgspec.convert(fields, kind, builtin_types=(bytes,))
         throttle_ms = fields.get(THROTTLE, 0)
         return message, throttle_ms if type(throttle_ms) is int and 0 < throttle_ms <= _MOST_THROTTLE_MS else 0

@@ -12,9 +12,13 @@ from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_BATCH_BYTES
+
+if accelerator.ENABLED:
+    from flyq.records import _header
 
 HEADER = struct.Struct(">qiibIhiqqqhii")
 HEADER_SIZE = HEADER.size
@@ -23,6 +27,7 @@ assert HEADER_SIZE == 61
 _PREFIX = struct.Struct(">qi")
 PREFIX_SIZE = _PREFIX.size
 """base_offset and batch_length: what a reader needs to find the batch's end."""
+_OFFSET = struct.Struct(">q")
 _EPOCH = struct.Struct(">i")
 _EPOCH_AT = 12
 _PRODUCER = struct.Struct(">qhi")
@@ -114,7 +119,7 @@ def pack_header(header: BatchHeader) -> bytes:
 
 def stamp(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch: int) -> None:
     """Write the two fields that the leader decides (L2), in place."""
-    struct.pack_into(">q", data, at, base_offset)
+    _OFFSET.pack_into(data, at, base_offset)
     _EPOCH.pack_into(data, at + _EPOCH_AT, leader_epoch)
 
 
@@ -151,6 +156,8 @@ def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
 def check_batch(data: Buffer, at: int, available: int, *, limit: int = MAX_BATCH_BYTES) -> BatchHeader:
     """The header of the batch at `at`, of whose bytes `available` are there, after lengths, magic and CRC were
     checked. Raises `CorruptBatch`."""
+    if accelerator.ENABLED and (valid := _header.valid_header(data, at, available, limit, BatchHeader)):
+        return valid
     if available < HEADER_SIZE:
         raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, but only {available} are available")
     header = parse_header(data, at)

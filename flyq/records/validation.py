@@ -8,13 +8,14 @@ from __future__ import annotations
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_RECORDS_PER_BATCH
-from flyq.records.compression import NONE, is_known, plain_size
+from flyq.records.compression import is_known, plain_size
 from flyq.records.header import (
     CODEC_MASK,
     CONTROL,
     HEADER_SIZE,
     MAGIC,
     NO_PRODUCER,
+    PREFIX_SIZE,
     TRANSACTIONAL,
     BatchHeader,
     check_batch,
@@ -39,19 +40,22 @@ def check_produced(
     at, end = 0, len(data)
     if not end:
         raise InvalidBatch("the produce request contains no batch for the partition")
+    limit = max_batch_bytes if max_batch_bytes < MAX_BATCH_BYTES else MAX_BATCH_BYTES
     while at < end:
-        if end - at >= HEADER_SIZE and (size := claimed_size(data, at)) > max_batch_bytes:
-            raise RecordTooLarge(
-                f"a batch of {size} bytes exceeds the topic's max.message.bytes={max_batch_bytes}",
-                {"size": size, "limit": max_batch_bytes},
-            )
-        if magic != MAGIC and end - at > _MAGIC_AT and data[at + _MAGIC_AT] < magic:  # these have another header
-            raise InvalidBatch(f"produced batches must have format {magic}, not {data[at + _MAGIC_AT]}")
-        header = check_batch(data, at, end - at)
-        following = at + header.size
-        _check_fields(header, memoryview(data)[at + HEADER_SIZE : following], magic)
+        try:
+            header = check_batch(data, at, end - at, limit=limit)
+        except CorruptBatch:
+            if end - at >= HEADER_SIZE and (size := claimed_size(data, at)) > max_batch_bytes:
+                raise RecordTooLarge(
+                    f"a batch of {size} bytes exceeds the topic's max.message.bytes={max_batch_bytes}",
+                    {"size": size, "limit": max_batch_bytes},
+                ) from None
+            if magic != MAGIC and end - at > _MAGIC_AT and data[at + _MAGIC_AT] < magic:  # these have another header
+                raise InvalidBatch(f"produced batches must have format {magic}, not {data[at + _MAGIC_AT]}") from None
+            raise
+        _check_fields(header, data, at, magic)
         found.append((at, header))
-        at = following
+        at += header.batch_length + PREFIX_SIZE
     return found
 
 
@@ -94,37 +98,37 @@ def repair_timestamps(data: memoryview, batches: list[tuple[int, BatchHeader]], 
             batches[number] = at, parse_header(batch)
 
 
-def _check_fields(header: BatchHeader, body: memoryview, magic: int) -> None:
-    if header.magic != magic:
-        raise InvalidBatch(f"produced batches must have format {magic}, not {header.magic}")
-    if header.attributes & ~CODEC_MASK:
-        if magic != MAGIC and header.attributes & (CONTROL | TRANSACTIONAL):
+def _check_fields(header: BatchHeader, data: Buffer, at: int, magic: int) -> None:
+    _, length, _, own_magic, _, attributes, delta, first, newest, producer_id, epoch, sequence, count = header
+    if own_magic != magic:
+        raise InvalidBatch(f"produced batches must have format {magic}, not {own_magic}")
+    if attributes & ~CODEC_MASK:
+        if magic != MAGIC and attributes & (CONTROL | TRANSACTIONAL):
             raise InvalidBatch("transactional and control batches are not supported")
-        raise InvalidBatch(f"a client may set only the codec in the attributes, not {header.attributes:#x}")
-    if not is_known(header.codec):
+        raise InvalidBatch(f"a client may set only the codec in the attributes, not {attributes:#x}")
+    if attributes and not is_known(header.codec):
         raise UnsupportedCodec(f"compression codec {header.codec} is not supported by this broker")
-    if not 0 < header.record_count <= MAX_RECORDS_PER_BATCH:
-        raise InvalidBatch(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {header.record_count}")
-    if header.last_offset_delta != header.record_count - 1:
-        raise InvalidBatch(
-            f"last_offset_delta {header.last_offset_delta} does not match the record count {header.record_count}"
-        )
-    if not 0 <= header.base_timestamp <= header.max_timestamp <= _LARGEST_TIMESTAMP and (
-        magic == MAGIC or not all(-1 <= t <= _LARGEST_TIMESTAMP for t in (header.base_timestamp, header.max_timestamp))
+    if not 0 < count <= MAX_RECORDS_PER_BATCH:
+        raise InvalidBatch(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
+    if delta != count - 1:
+        raise InvalidBatch(f"last_offset_delta {delta} does not match the record count {count}")
+    if not 0 <= first <= newest <= _LARGEST_TIMESTAMP and (
+        magic == MAGIC or not all(-1 <= t <= _LARGEST_TIMESTAMP for t in (first, newest))
     ):
-        raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {header.max_timestamp}")
-    if header.producer_id < NO_PRODUCER:
-        raise InvalidBatch(f"invalid producer id {header.producer_id}")
-    if header.producer_id != NO_PRODUCER and (header.producer_epoch < 0 or header.base_sequence < 0):
+        raise InvalidBatch(f"invalid timestamps: base {first}, maximum {newest}")
+    if producer_id < NO_PRODUCER:
+        raise InvalidBatch(f"invalid producer id {producer_id}")
+    if producer_id != NO_PRODUCER and (epoch < 0 or sequence < 0):
         raise InvalidBatch(
-            f"producer id {header.producer_id} has epoch {header.producer_epoch} and sequence {header.base_sequence}; "
-            "neither may be negative"
+            f"producer id {producer_id} has epoch {epoch} and sequence {sequence}; neither may be negative"
         )
-    if magic != MAGIC and header.codec != NONE and body:
-        return
-    try:
-        size = plain_size(header.codec, body)
-    except CorruptBatch as error:
-        raise InvalidBatch(error.message) from None
-    if size < header.record_count:
-        raise InvalidBatch(f"{size} bytes cannot hold {header.record_count} records")
+    size = length + PREFIX_SIZE - HEADER_SIZE
+    if attributes:  # compressed
+        if magic != MAGIC and size:
+            return
+        try:
+            size = plain_size(header.codec, memoryview(data)[at + HEADER_SIZE : at + header.size])
+        except CorruptBatch as error:
+            raise InvalidBatch(error.message) from None
+    if size < count:
+        raise InvalidBatch(f"{size} bytes cannot hold {count} records")

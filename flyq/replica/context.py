@@ -43,7 +43,8 @@ class ReplicaContext:
         self.maintenance_requested = asyncio.Event()
         """Somebody waits for housekeeping: its next round begins at once."""
         self._on_fatal = on_fatal
-        self._fatal: FlyqError | None = None
+        self.failed = False
+        """After a fatal error, nothing more is acknowledged or sent (S3)."""
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=workers, thread_name_prefix="flyq-log")
 
@@ -79,14 +80,9 @@ class ReplicaContext:
 
     def on_fatal(self, error: FlyqError) -> None:
         """S3: the first failure ends the broker with its reason."""
-        if self._fatal is None:
-            self._fatal = error
+        if not self.failed:
+            self.failed = True
             self._on_fatal(error)
-
-    @property
-    def failed(self) -> bool:
-        """Has the disk failed? Then nothing is acknowledged or said any more (S3)."""
-        return self._fatal is not None
 
     def segments_deleted(self, count: int) -> None:
         """Retention deleted segments (for metrics)."""

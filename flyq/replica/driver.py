@@ -1,6 +1,6 @@
 """Connect the `ReplicationEngine` to the network, worker threads and the clock, on the event loop.
 
-Responses and steps are dispatched after each input. Frames are sent at the end of the loop iteration, so that
+Responses, steps and reader wakeups follow each input. Frames are sent at the end of the loop iteration, so that
 concurrent pushes and acknowledgements share one (L3).
 """
 
@@ -184,6 +184,10 @@ class ReplicationDriver:
             steps, out.steps = out.steps, []
             for partition, step in steps:
                 self.runner.start(partition, step)
+        if out.advanced and out.fatal is None:
+            advanced, out.advanced = out.advanced, []
+            for partition in advanced:
+                self._on_advanced(partition)
         if not self._scheduled and out:
             self._scheduled = True
             self._loop.call_soon(self._or_end, self._end_of_pass)

@@ -250,7 +250,7 @@ class Partition:
 
     def advanced(self) -> None:
         """The high watermark has risen."""
-        self._readers.advanced(self.high_watermark)
+        self._readers.advanced(self.replica.store.log.high_watermark)
 
     def moved(self) -> None:
         """Another leader or epoch: those who wait look again."""

@@ -90,6 +90,8 @@ class FlushPolicy:
 
     def due(self, now: float) -> bool:
         """Is it time to flush?"""
+        if self.policy == "os" and not self.eager:
+            return False
         deadline = self.deadline()
         return deadline is not None and now >= deadline
 

@@ -102,7 +102,7 @@ class LocalTransport:
             await asyncio.sleep(0)
             await asyncio.sleep(0)
 
-    def send_parts(self, peer: int, parts: Sequence[Buffer]) -> bool:
+    def send_parts(self, peer: int, parts: Sequence[Buffer], flush: bool = False) -> bool:
         wire = self.wires.get(peer)
         if wire is None or (self.me, peer) in self.peers.stuck:
             return False

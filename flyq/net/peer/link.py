@@ -163,7 +163,7 @@ class Link(asyncio.BufferedProtocol):
     def unsent(self) -> int:
         return self._out.unsent
 
-    def send(self, parts: Sequence[Buffer]) -> bool:
+    def send(self, parts: Sequence[Buffer], flush: bool = False) -> bool:
         """Queue a message, given in parts; False: dropped. The parts must not change any more."""
         size = sum(map(len, parts))
         if self._over:
@@ -174,7 +174,7 @@ class Link(asyncio.BufferedProtocol):
                 return False
         self._last_sent = self._loop.time()
         head = frame_head(KIND_MESSAGE, size)
-        self._out.put((head, *parts), len(head) + size)
+        self._out.put((head, *parts), len(head) + size, flush)
         return True
 
     def keep_alive(self, *, judge: bool) -> None:

@@ -42,12 +42,15 @@ class Outgoing:
     def unsent(self) -> int:
         return self._size + (self._transport.get_write_buffer_size() if self._transport is not None else 0)
 
-    def put(self, parts: Iterable[Buffer], size: int) -> None:
-        """Queue buffers of `size` bytes together. They leave at the end of this pass of the loop, with what else is
-        put in it."""
+    def put(self, parts: Iterable[Buffer], size: int, flush: bool = False) -> None:
+        """Queue buffers totalling `size` bytes. Without `flush`, they wait for the end of this loop iteration."""
         self._parts.extend(parts)
         self._size += size
-        if not self._due and not self._paused:
+        if self._due or self._paused:
+            return
+        if flush and self._size <= _JOINED:  # large writes take turns with other work
+            self._flush()
+        else:
             self._due = True
             self._loop.call_soon(self._flush)
 

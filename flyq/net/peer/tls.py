@@ -193,10 +193,10 @@ class TlsTransport:
     def send(self, peer: int, body: bytes) -> bool:
         return self.send_parts(peer, (body,))
 
-    def send_parts(self, peer: int, parts: Sequence[Buffer]) -> bool:
+    def send_parts(self, peer: int, parts: Sequence[Buffer], flush: bool = False) -> bool:
         """The same for a message in parts, which are not joined and must not change any more."""
         link = self._links.get(peer)
-        return link is not None and link.send(parts)
+        return link is not None and link.send(parts, flush)
 
     def connected(self, peer: int) -> bool:
         return peer in self._links

@@ -238,14 +238,15 @@ class ReplicationEngine:
                 replica = self.replicas.get(partition)
                 if replica is not None:
                     replica.pump(now)
-        out = out.emptied()
         for peer, link in self._links.items():
             pushes, acks = out.pushes.get(peer, []), out.acks.get(peer, [])
             if pushes or acks or link.heartbeat_due(now.seconds):
                 frames += [(peer, frame) for frame in link.frames(pushes, acks, now.seconds)]
         if frames or now.seconds >= self._heartbeats_at:
             self._heartbeats_at = min((link.heartbeat_at for link in self._links.values()), default=FOREVER)
-        return Outputs(frames, out.steps, self._commands(out), out.answers, out.advanced, out.fatal)
+        outputs = Outputs(frames, out.steps, self._commands(out), out.answers, out.advanced, out.fatal)
+        out.reset()
+        return outputs
 
     def _commands(self, out: Outbox) -> list[Command]:
         """Lists of proposals: one command carries many partitions."""

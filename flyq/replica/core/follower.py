@@ -200,29 +200,30 @@ class Follower:
     def _take(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """F4: skip what is here with the same epoch, truncate where it is not, append the rest."""
         log = self._store.log
+        log_start, log_end = log.log_start_offset, log.log_end_offset
         first_new = len(batches)
         for number, (_, header) in enumerate(batches):
-            if header.next_offset <= log.log_start_offset:
+            if header.next_offset <= log_start:
                 continue
-            present = max(header.base_offset, log.log_start_offset)
-            if present >= log.log_end_offset:
+            present = max(header.base_offset, log_start)
+            if present >= log_end:
                 first_new = number
                 break
-            stray = first_stray(log.leader_epochs, header, present, log.log_end_offset)
+            stray = first_stray(log.leader_epochs, header, present, log_end)
             if stray != NONE:
                 return self._truncate(stray)
-            if header.next_offset > log.log_end_offset:
+            if header.next_offset > log_end:
                 if not header.is_hole:
                     return self._truncate(header.base_offset)
                 first_new = number
                 break
         if first_new < len(batches):
-            begin = max(log.log_end_offset, log.log_start_offset)
+            begin = max(log_end, log_start)
             data, fresh = clipped(memoryview(push.data), batches[first_new:], begin)
             if not self._append(data, fresh, now):
                 return False
         end = batches[-1][1].next_offset if batches else push.prev_offset + 1
-        self._matched(push, max(end, log.log_start_offset), now)
+        self._matched(push, max(end, log_start), now)
         return True
 
     def _append(self, data: memoryview, batches: Batches, now: Now) -> bool:
@@ -243,8 +244,7 @@ class Follower:
         if not log.ready_to_append(len(data), now.wall_ms):
             store.exclusive(Prepare(len(data)))
             return False
-        log.append_stamped(data, batches, now.wall_ms)
-        store.appended(len(data), now)
+        store.appended(log.append_stamped(data, batches, now.wall_ms), now)
         return not missing
 
     def _truncate(self, offset: int) -> bool:
@@ -367,4 +367,6 @@ def clipped(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview,
         shift = len(hole) - at - header.size
         moved = [(position + shift, other) for position, other in batches[1:]]
         return memoryview(bytes(hole) + bytes(rest)), [(0, parse_header(hole)), *moved]
+    if not at:
+        return data, batches
     return data[at:], [(position - at, other) for position, other in batches]

@@ -7,7 +7,8 @@ number that its sender processed, which distinguishes lost frames from queued on
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+
+import msgspec
 
 from flyq.model.limits import MIB
 from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
@@ -28,7 +29,7 @@ _REMEMBERED = 4_096
 """Frames under way to a peer: all that are sent in 3 s (L8), unless it is more than a thousand a second."""
 
 
-class _Sent(NamedTuple):
+class _Sent(msgspec.Struct, frozen=True, gc=False):
     """A frame. `at`: who has it has all that was sent until then; `pushed`: bytes of catching up until it."""
 
     seq: int
@@ -65,6 +66,8 @@ class Link:
         """Pack pushes and acks into as few frames as their limits allow; at least one."""
         result: list[PeerFrame] = []
         before, self._sent_at = self._sent_at, now
+        if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._framed == self._pushed:
+            return [self._frame(tuple(pushes), tuple(acks), now)]
         while pushes or acks or not result:
             taken, size = 0, 0
             for push in pushes[:MAX_ENTRIES]:
@@ -94,8 +97,12 @@ class Link:
             self.heard_incarnation, self._heard_seq = frame.incarnation, 0
         self._heard_seq = max(self._heard_seq, frame.seq)
         while self._sent and self._sent[0].seq <= frame.echo <= self._seq:  # beyond it: of this broker's life before
-            _, self._seen_at, pushed = self._sent.popleft()
-            self.reached_at, self._seen = max(self.reached_at, self._seen_at), max(self._seen, pushed)
+            sent = self._sent.popleft()
+            self._seen_at = sent.at
+            if sent.at > self.reached_at:
+                self.reached_at = sent.at
+            if sent.pushed > self._seen:
+                self._seen = sent.pushed
         return True
 
     def pushed(self, size: int) -> None:

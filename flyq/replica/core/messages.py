@@ -57,7 +57,7 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def id(self) -> PartitionId:
         """The partition."""
-        return PartitionId(self.topic_id, self.partition)
+        return tuple.__new__(PartitionId, (self.topic_id, self.partition))
 
     @property
     def size(self) -> int:
@@ -87,7 +87,7 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def id(self) -> PartitionId:
         """The partition."""
-        return PartitionId(self.topic_id, self.partition)
+        return tuple.__new__(PartitionId, (self.topic_id, self.partition))
 
 
 class PeerFrame(msgspec.Struct, frozen=True, gc=False):

@@ -149,6 +149,10 @@ class Outbox:
     """Gathers what all partitions of a broker put out during one input. `partition` ids go with each entry."""
 
     def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Start with new, empty collections; the old ones belong to whoever took them."""
         self.pushes: dict[int, list[PartitionPush]] = {}
         self.acks: dict[int, list[PartitionAck]] = {}
         self.pumps: dict[PartitionId, None] = {}
@@ -178,12 +182,6 @@ class Outbox:
             or self.advanced
             or self.fatal
         )
-
-    def emptied(self) -> Outbox:
-        """Its contents, in another outbox; this one is empty then."""
-        taken = Outbox()
-        taken.__dict__, self.__dict__ = self.__dict__, taken.__dict__
-        return taken
 
     def push(self, peer: int, push: PartitionPush) -> None:
         """To a follower."""

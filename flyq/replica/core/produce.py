@@ -137,7 +137,7 @@ class Produce:
         except FlyqError as error:
             self._refuse(queued, error)
             return False
-        self._store.appended(result.size, now)
+        self._store.appended(result, now)
         self._on_append(data, result.base_offset, result.next_offset)
         if known is None:
             self._wait(queued, result.next_offset, result.base_offset, result.next_offset)
@@ -150,7 +150,7 @@ class Produce:
 
     def _wait(self, queued: _Queued, end: int, base: int, following: int, offsets: tuple[int, ...] = ()) -> None:
         """Answer once everything below `end` is acknowledged."""
-        answer = WriteOutcome(queued.request, base, following, offsets=offsets)
+        answer = WriteOutcome(queued.request, base, following, None, offsets)
         if queued.acks == ACKS_NONE:
             self._store.out.answers.append(answer)
             return
@@ -160,9 +160,10 @@ class Produce:
 
     def reached(self, local: int, everywhere: int) -> None:
         """L6: `local` is what this replica counts as its own, `everywhere` what acks=all may be told."""
-        for waiting, end in ((self._local, local), (self._all, everywhere)):
-            while waiting and waiting[0][0] <= end:
-                self._store.out.answers.append(heapq.heappop(waiting)[2])
+        while self._local and self._local[0][0] <= local:
+            self._store.out.answers.append(heapq.heappop(self._local)[2])
+        while self._all and self._all[0][0] <= everywhere:
+            self._store.out.answers.append(heapq.heappop(self._all)[2])
 
     def fail(self) -> None:
         """L1: the leader epoch is over. What was appended may be committed yet: its outcome is not known."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog
 from flyq.model.token_bucket import Throttle
@@ -17,6 +19,7 @@ from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows, encode_snapshot
 
 _NOTHING = b""
+_NEXT = attrgetter("next")
 
 
 class Pusher:
@@ -99,7 +102,7 @@ class Pusher:
         for peer, progress in self.followers.items():
             self.pump_one(peer, progress, now)
         if self.tail:
-            self.tail.drop_below(min(progress.next for progress in self.followers.values()))
+            self.tail.drop_below(min(map(_NEXT, self.followers.values())))
 
     def pump_one(self, peer: int, progress: Progress, now: Now) -> None:
         """The same for one."""
@@ -161,7 +164,7 @@ class Pusher:
     def _must_be_read(self, start: int) -> bool:
         """By a worker: where copies begin, and what another step may be taking away at this moment; it comes first."""
         busy = self._store.busy
-        return self._begins_copies(start) or (isinstance(busy, MoveStart) and start <= busy.offset)
+        return self._begins_copies(start) or (type(busy) is MoveStart and start <= busy.offset)
 
     def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
         """A worker has read for a push: batches, and what is known of producers before them if that was asked. `found`

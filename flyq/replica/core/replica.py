@@ -148,7 +148,10 @@ class Replica:
     def pump(self, now: Now) -> None:
         """Everything of this moment has come: followers are sent what they lack."""
         if isinstance(self.role, Leader):
-            self.guarded(lambda role: role.pump(now), now)
+            try:
+                self.role.pump(now)
+            except CorruptLog as error:
+                self.damaged(error, now)
 
     def roll(self) -> None:
         """The active segment is old: start a new one, if the log is at rest."""
@@ -201,7 +204,7 @@ class Replica:
         return self.state.leader_epoch > self._damaged_in and not counted
 
     def guarded(self, call: Any, now: Now) -> None:
-        """`call(role)`: let the role act; damage that it meets is this replica's."""
+        """`call(role)`: let the role act; damage that it meets is this replica's. Hot paths inline this."""
         try:
             call(self.role)
         except CorruptLog as error:
@@ -212,14 +215,20 @@ class Replica:
     def pushed(self, sender: int, push: PartitionPush, now: Now) -> None:
         """A push for this partition. Whoever leads it, or is damaged, takes none."""
         if isinstance(self.role, Follower):
-            self.guarded(lambda role: role.pushed(sender, push, now), now)
+            try:
+                self.role.pushed(sender, push, now)
+            except CorruptLog as error:
+                self.damaged(error, now)
         elif self.role is None and self.damage is None and (early := asks_only(push)) is not None:
             self._early = sender, early
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
         """An ack of a push."""
         if isinstance(self.role, Leader):
-            self.guarded(lambda role: role.acknowledged(sender, incarnation, ack, now), now)
+            try:
+                self.role.acknowledged(sender, incarnation, ack, now)
+            except CorruptLog as error:
+                self.damaged(error, now)
 
     def peer_lost(self, peer: int, now: Now) -> None:
         """The connection to `peer` broke."""

@@ -89,13 +89,10 @@ class Store:
         """Another log, or the first one. B3: it is marked before anything is appended that no flush covers."""
         self.log = log
         self.flush = FlushPolicy(log.config, log.flushed_offset)
+        self.policy = self.flush.policy
+        """The flush policy in force: `group`, `interval` or `os`."""
         if is_marked_unflushed(self.policy):
             self.exclusive(MarkUnflushed())
-
-    @property
-    def policy(self) -> str:
-        """The flush policy in force: `group`, `interval` or `os`."""
-        return self.flush.policy
 
     @property
     def own(self) -> int:
@@ -113,9 +110,9 @@ class Store:
         if self.busy is not None:
             self.out.steps.append((self.id, self.busy))
 
-    def appended(self, size: int, now: Now) -> None:
-        """The log has grown by `size` bytes."""
-        self.flush.appended(self.log.log_end_offset, size, now.seconds)
+    def appended(self, result: AppendResult, now: Now) -> None:
+        """The log has grown."""
+        self.flush.appended(result.next_offset, result.size, now.seconds)
         self.flush_if_due(now)
 
     def flush_if_due(self, now: Now) -> None:
@@ -144,6 +141,7 @@ class Store:
             self.generation += 1
         elif isinstance(step, ApplyConfig):
             self.flush.apply_config(step.config)
+            self.policy = self.flush.policy
         if isinstance(step, ApplyConfig | FlushAll) and isinstance(result, int):
             self._flushed(result)
         elif isinstance(step, MoveStart | Roll):

@@ -7,7 +7,8 @@ together hold only the newest `MAX_BYTES` and `MAX_APPENDS`.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from typing import NamedTuple
+
+import msgspec
 
 from flyq.host.filesystem import Buffer
 from flyq.replica.core.messages import to_keep
@@ -16,7 +17,7 @@ MAX_BYTES = 16 * 1024 * 1024
 MAX_APPENDS = 4096
 
 
-class BatchRange(NamedTuple):
+class BatchRange(msgspec.Struct, frozen=True, gc=False):
     """Whole batches of the offsets [start_offset, next_offset)."""
 
     data: Buffer
@@ -91,9 +92,12 @@ class Tail:
             return last
         if not self._pieces or offset < self._pieces[0].start_offset:
             return None
+        if offset == self._pieces[-1].start_offset:
+            return self._pieces[-1]
         found: list[Buffer] = []
         size, following = 0, -1
-        for data, start, after in self._pieces:
+        for piece in self._pieces:
+            data, start, after = piece.data, piece.start_offset, piece.next_offset
             if not found:
                 if start > offset:
                     return None

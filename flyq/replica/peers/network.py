@@ -90,7 +90,7 @@ class PeerTransport(Protocol):
 
     async def stop(self) -> None: ...
 
-    def send_parts(self, peer: int, parts: Sequence[Buffer]) -> bool: ...
+    def send_parts(self, peer: int, parts: Sequence[Buffer], flush: bool = False) -> bool: ...
 
     def unsent(self, peer: int) -> int: ...
 
@@ -197,7 +197,8 @@ class PeerNetwork:
     def send_frame(self, peer: int, frame: PeerFrame) -> bool:
         """Queue a frame; False: dropped, since there is no link or too much waits. Raises `FrameTooLarge`."""
         head, payload = encode_frame(frame)
-        return self._transport.send_parts(peer, encode_message(PeerKind.FRAME, 0, 0, head, payload))
+        # A frame already holds everything from its loop iteration.
+        return self._transport.send_parts(peer, encode_message(PeerKind.FRAME, 0, 0, head, payload), flush=True)
 
     async def call(
         self, peer: int, method: int, body: bytes, payload: Sequence[Buffer] = (), *, timeout: float

@@ -433,7 +433,7 @@ class Log:
     def _longest_open_ms(self) -> int:
         """A record that must be compacted by then must be in a sealed segment by then."""
         config = self.config
-        if config.compacts and config.max_compaction_lag_ms != FOREVER:
+        if config.max_compaction_lag_ms != FOREVER and config.compacts:
             return min(config.segment_ms, config.max_compaction_lag_ms)
         return config.segment_ms
 
@@ -614,7 +614,7 @@ class Log:
         size = len(data)
         active.grow(size, end)
         self._range.end = end
-        return AppendResult(base, end, size, newest)
+        return tuple.__new__(AppendResult, (base, end, size, newest))  # without the constructor's Python frame
 
     def _refuse_epoch(self, epoch: int) -> None:
         latest = self.leader_epochs.latest

@@ -61,7 +61,10 @@ class ActiveIndex:
     def note(self, position: int, relative: int, max_before: int) -> None:
         """A batch is at `position`; `max_before` is the largest timestamp of the segment before it."""
         newest = self._times[-1] if self._times else NO_TIMESTAMP
-        at = Candidate(position, relative, max_before, self._last_position, self._last_relative, newest)
+        # `tuple.__new__` avoids the Python frame of a named tuple's constructor.
+        at = tuple.__new__(
+            Candidate, (position, relative, max_before, self._last_position, self._last_relative, newest)
+        )
         if not self._wants(at) or relative > MAX_RELATIVE:
             return
         self._positions.append(position)

@@ -83,7 +83,9 @@ class LeaderEpochCache:
 
     def epoch_at(self, offset: int) -> int:
         """Epoch of `offset`, -1 when it is below the first entry."""
-        return self.span(offset)[0]
+        starts, epochs, _ = self._state
+        i = bisect_right(starts, offset)
+        return epochs[i - 1] if i else UNKNOWN_EPOCH
 
     def run_start(self, offset: int) -> int:
         """First offset of the run of epochs that `offset` is in (F3); 0 below the first entry."""

@@ -1,0 +1,7 @@
+from typing import TypeVar
+
+_H = TypeVar("_H")
+
+def valid_header(
+    data: bytes | bytearray | memoryview, at: int, available: int, limit: int, header_type: type[_H]
+) -> _H | None: ...
