@@ -36,6 +36,10 @@ class Child:
             os.close(fd)
         return cls(process)
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
     async def wait(self) -> int:
         """Its exit code, once it has ended; the negative number of the signal that ended it."""
         return await self._process.wait()

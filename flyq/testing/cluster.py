@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import datetime
 import os
 import sys
@@ -10,12 +11,13 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from flyq.app.new_cluster import make_plan, write_cluster
+from flyq.app.new_broker import plan_join, write_broker
+from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
 from flyq.host.child import Child, last_lines
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
-from flyq.model.errors import FlyqError, NotAvailable
+from flyq.model.errors import FlyqError, InvalidReplicationFactor, InvalidRequest, NotAvailable, UnknownBroker
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -28,6 +30,7 @@ _LOG_LINES = 15
 
 _WAIT_SECONDS = 60.0
 _PAUSE = 0.05
+_REFUSALS = (InvalidRequest, InvalidReplicationFactor, UnknownBroker)
 _REQUEST_MS = 5_000
 
 
@@ -39,7 +42,7 @@ class LocalCluster:
 
     Args:
         directory: An empty directory for configuration, data and logs. The caller removes it.
-        size: Number of brokers: 1, 3 or 5.
+        size: Number of voters: 1, 3 or 5. `add_broker` adds further brokers.
         clock: Time source; the system clock by default.
 
     Attributes:
@@ -51,6 +54,8 @@ class LocalCluster:
         self.ids = list(range(1, size + 1))
         self.bootstrap = ""
         self._directory = directory
+        self._last_id = size
+        self._leaving: set[int] = set()
         self._clock = clock or SystemClock()
         self._admin: Client | None = None
         self._running: dict[int, Child] = {}
@@ -110,9 +115,15 @@ class LocalCluster:
     async def _watch(self, broker_id: int, child: Child) -> None:
         """Make `guard` fail if the broker exits unexpectedly."""
         code = await child.wait()
+        if broker_id in self._leaving:
+            return
         if self._running.get(broker_id) is child and self._ended is not None and not self._ended.done():
             del self._running[broker_id]
             self._ended.set_result(FlyqError(f"broker {broker_id} exited unexpectedly with code {code}"))
+
+    def pid(self, broker_id: int) -> int:
+        """The process ID of a running broker."""
+        return self._running[broker_id].pid
 
     async def kill(self, broker_id: int) -> None:
         """Kill a running broker with SIGKILL."""
@@ -174,14 +185,78 @@ class LocalCluster:
 
         await self._until(registered, f"broker {broker_id} has rejoined")
 
-    async def _until(self, done: Callable[[], Awaitable[bool]], what: str) -> None:
-        """Poll until `done` returns true."""
+    async def add_broker(self, *, rack: str = "") -> int:
+        """Add an observer to a cluster of three or five voters, and wait until it is registered.
+
+        Args:
+            rack: The broker's rack.
+
+        Returns:
+            Its ID. It has no replicas yet.
+        """
+        assert self._admin is not None
+        admin, fs = self._admin.admin, OsFileSystem()
+        broker_id = self._last_id = self._last_id + 1
+
+        async def admitted() -> bool:
+            await admin.add_broker(broker_id)
+            return True
+
+        async def registered() -> bool:
+            return broker_id in await self._brokers()
+
+        await self._until(admitted, f"broker {broker_id} is added", fatal=_REFUSALS)
+        cluster = await admin.describe_cluster()
+        used = {at.port for each in cluster.brokers for at in each.endpoints.values()}  # also by killed brokers
+        ports = [port for port in free_ports(len(used) + 4) if port not in used]
+        broker = parse_broker(f"{broker_id}@127.0.0.1:" + ":".join(map(str, ports[:3])))
+        now = datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
+        write_broker(fs, plan_join(fs, self._directory, cluster, broker, now, rack=rack))
+        self.ids.append(broker_id)
+        await self.launch(broker_id)
+        await self._until(registered, f"broker {broker_id} is registered")
+        return broker_id
+
+    async def decommission(self, broker_id: int) -> None:
+        """Move all replicas off an observer, remove it and end its process. Brokers may be killed meanwhile.
+
+        Args:
+            broker_id: An ID that `add_broker` returned.
+        """
+        assert self._admin is not None
+        admin = self._admin.admin
+
+        async def draining() -> bool:
+            await admin.drain_broker(broker_id)
+            return True
+
+        async def removed() -> bool:
+            with contextlib.suppress(UnknownBroker):  # an earlier attempt removed it
+                if plan := await admin.plan_reassignments(drain=[broker_id]):
+                    await admin.reassign_partitions(plan)
+                    await admin.wait_for_reassignments([move.topic_partition for move in plan], timeout=_WAIT_SECONDS)
+            self._leaving.add(broker_id)
+            await admin.remove_broker(broker_id)
+            return True
+
+        await self._until(draining, f"broker {broker_id} is draining", fatal=_REFUSALS)
+        await self._until(removed, f"broker {broker_id} is removed")
+        self.ids = [other for other in self.ids if other != broker_id]
+        if broker_id in self._running:
+            await self.kill(broker_id)
+
+    async def _until(
+        self, done: Callable[[], Awaitable[bool]], what: str, fatal: tuple[type[FlyqError], ...] = ()
+    ) -> None:
+        """Poll until `done` returns true or raises a `fatal` error."""
         deadline = self._clock.monotonic() + _WAIT_SECONDS
         last: FlyqError | None = None
         while True:
             try:
                 if await done():
                     return
+            except fatal:
+                raise
             except FlyqError as error:
                 last = error
             if self._clock.monotonic() > deadline:

@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.admin.reassign import move_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import dry_run_option, format_option, parse_numbers, target_options
+from flyq.cli.common.options import confirm, dry_run_option, format_option, parse_numbers, target_options, yes_option
 from flyq.cli.common.output import JSON, Column, emit, emit_json, note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UnknownBroker
+from flyq.model.limits import MAX_NODE_ID
 
 if TYPE_CHECKING:
+    from flyq.client.admin.admin import Admin
     from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse
 
 
@@ -184,3 +187,64 @@ async def _write_directory(
     emit(form, row, [row], columns)
     if form != JSON:
         note("nothing was changed" if dry_run else f"start the broker with flyq serve -c {files.file.path}")
+
+
+@brokers.command(epilog=EXIT_CODES)
+@click.argument("broker_id", metavar="ID", type=click.IntRange(0, MAX_NODE_ID))
+@click.option("--cancel", is_flag=True, help="Keep a draining broker, and cancel the moves away from it.")
+@move_options
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def decommission(
+    target: Target, broker_id: int, cancel: bool, throttle: int | None, wait: bool, dry_run: bool, yes: bool, form: str
+) -> None:
+    """Drain and remove a broker that does not vote.
+
+    Always waits until its replicas have moved. The broker then exits, and its ID cannot be used again. If the command
+    is interrupted, run it again.
+    """
+
+    async def work() -> str:
+        async with target.connect() as client:
+            if cancel:
+                return await _keep(client.admin, broker_id, dry_run)
+            return await _drain_and_remove(client.admin, broker_id, throttle, dry_run, yes, form)
+
+    result = run_async(work())
+    if form == JSON:
+        emit_json({"broker": broker_id, "result": result})
+    else:
+        print(f"broker {broker_id} {result}")
+
+
+async def _drain_and_remove(
+    admin: Admin, broker_id: int, throttle: int | None, dry_run: bool, yes: bool, form: str
+) -> str:
+    async def move(*, preview: bool) -> None:
+        try:
+            plan = await admin.plan_reassignments(drain=[broker_id])
+        except UnknownBroker:  # it never started, or is already removed
+            return
+        shown = form if preview else JSON  # print the table once
+        await run_plan(admin, plan, throttle=throttle, dry_run=preview, yes=True, wait=True, form=shown)
+
+    await admin.drain_broker(broker_id, validate_only=True)
+    await move(preview=True)
+    if dry_run:
+        return "would be removed"
+    confirm(f"Move all replicas off broker {broker_id} and remove it permanently?", yes=yes)
+    await admin.drain_broker(broker_id)
+    await move(preview=False)  # planned again, because it may have been given replicas since the preview
+    return "removed" if await admin.remove_broker(broker_id) else "already removed"
+
+
+async def _keep(admin: Admin, broker_id: int, dry_run: bool) -> str:
+    if not await admin.drain_broker(broker_id, cancel=True, validate_only=True):
+        return "is not draining"
+    moves = await admin.list_reassignments()
+    leaving = [move.topic_partition for move in moves if broker_id in move.original and broker_id not in move.target]
+    await admin.cancel_reassignments(leaving, validate_only=dry_run)
+    await admin.drain_broker(broker_id, cancel=True, validate_only=dry_run)
+    return "would be kept" if dry_run else "kept"

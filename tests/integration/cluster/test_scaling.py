@@ -1,0 +1,76 @@
+"""The documented procedures that add, remove and replace brokers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from flyq.client.api import Client
+from flyq.model.errors import InvalidRequest
+from flyq.testing import LocalCluster
+from tests.support.cluster import TIMEOUT, ProcessCluster
+from tests.support.scaling import adopt, procedure, refusal, shell
+
+
+async def round_trip(client: Client, tag: bytes) -> None:
+    """Produce to every partition, and read exactly those records in a group that committed the earlier ones."""
+    async with asyncio.timeout(TIMEOUT):
+        async with client.producer() as producer:
+            for number in range(40):
+                await producer.send("orders", tag, key=b"%d" % number, headers=[("tag", tag)], partition=number % 4)
+        async with client.consumer("orders", group_id="billing", auto_offset_reset="earliest") as consumer:
+            records = [await consumer.getone() for _ in range(40)]
+            await consumer.commit()
+    assert sorted((int(record.key), record.value) for record in records) == [(number, tag) for number in range(40)]
+
+
+async def test_add_replace_and_remove(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new", security=True) as cluster:
+        client = await cluster.client()
+        await shell(cluster, procedure("Adding a broker"))
+        four = adopt(cluster, 4)
+        await cluster.start([four])
+        await client.admin.create_topics({"orders": {"num_partitions": 4}})
+        await round_trip(client, b"added")
+        added = json.loads(await shell(cluster, "flyq admin brokers list --format json"))["brokers"][3]
+        assert (added["voter"], added["rack"], added["replicas"] > 0) == (False, "host-d", True)
+        with pytest.raises(InvalidRequest, match="is a voter"):
+            await client.admin.drain_broker(1)
+
+        await cluster.in_sync()
+        await cluster.nodes[1].kill()
+
+        async def fenced() -> bool:
+            answers = [await node.get("/readyz") for node in cluster.others(cluster.nodes[1])]
+            return all(status == 200 and 1 not in json.loads(body)["brokers"] for status, body in answers)
+
+        await cluster.until(fenced, "broker 1 is fenced")
+        await shell(cluster, procedure("Replacing a broker"))
+        await cluster.start([adopt(cluster, 1)])
+        await cluster.in_sync()
+        await four.restart()  # its configuration has the old address of broker 1
+        await cluster.in_sync()
+        await round_trip(client, b"replaced")
+
+        four.wanted = False
+        assert "broker 4 removed" in await shell(cluster, procedure("Removing a broker"))
+        assert await four.gone() == 1
+        assert "broker 4 was decommissioned" in await refusal(four)
+        del cluster.nodes[4]
+        await cluster.in_sync()
+        assert {frozenset(state.replicas) for state in (await cluster.partitions()).values()} == {frozenset((1, 2, 3))}
+        await round_trip(client, b"removed")
+
+
+async def test_a_local_cluster_removes_a_killed_observer(tmp_path: Path) -> None:
+    async with LocalCluster(str(tmp_path)) as cluster, cluster.connect("test") as client:
+        assert await cluster.add_broker() == 4
+        await client.admin.create_topics({"orders": {"num_partitions": 4}})
+        await round_trip(client, b"before")
+        await cluster.kill(4)
+        await cluster.guard(cluster.decommission(4))
+        assert cluster.ids == [1, 2, 3]
+        await round_trip(client, b"after")
