@@ -11,9 +11,11 @@ import click
 
 from flyq.app.config import (
     DEFAULT_PORT,
+    KAFKA_PORT,
     BrokerConfig,
     BrokerSection,
     ClientSection,
+    KafkaSection,
     ListenSection,
     StorageSection,
     TelemetrySection,
@@ -52,6 +54,10 @@ _SHOWN = 5
     show_default=True,
     help="Client port; 0 picks a free port.",
 )
+@click.option("--kafka", is_flag=True, help=f"Also accept Kafka clients, on port {KAFKA_PORT}.")
+@click.option(
+    "--kafka-port", type=click.IntRange(0, 65_535), help="Accept Kafka clients on this port; 0 picks a free port."
+)
 @click.option(
     "--data-dir", metavar="DIR", help="Keep the data in DIR.  [default: a temporary directory, removed on exit]"
 )
@@ -67,7 +73,16 @@ _SHOWN = 5
     show_default=True,
     help="Minimum log level.",
 )
-def dev(port: int, data_dir: str | None, topics: tuple[str, ...], reset: bool, yes: bool, log_level: str) -> None:
+def dev(
+    port: int,
+    kafka: bool,
+    kafka_port: int | None,
+    data_dir: str | None,
+    topics: tuple[str, ...],
+    reset: bool,
+    yes: bool,
+    log_level: str,
+) -> None:
     """Start a local development broker. Press Ctrl-C to stop it.
 
     It has no authentication and listens on 127.0.0.1 only. For production, use flyq serve.
@@ -79,6 +94,7 @@ def dev(port: int, data_dir: str | None, topics: tuple[str, ...], reset: bool, y
         config = BrokerConfig(
             broker=BrokerSection(data_dir=folder),
             listen=ListenSection(host=HOST, port=port),
+            kafka=KafkaSection(kafka) if kafka_port is None else KafkaSection(True, kafka_port),
             # a folder that goes away with its broker needs no room to be tidied up
             storage=StorageSection() if data_dir is not None else StorageSection(reserve_bytes=0),
             telemetry=TelemetrySection(log_level=log_level),
@@ -92,7 +108,13 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
     async def started() -> None:
         if topics:
             await _create(Target(ClientSection(bootstrap_servers=broker.address)), topics)
-        _welcome(broker.address, config.broker.data_dir, topics[0][0] if topics else "hello", temporary=temporary)
+        _welcome(
+            broker.address,
+            broker.kafka_address,
+            config.broker.data_dir,
+            topics[0][0] if topics else "hello",
+            temporary=temporary,
+        )
 
     await serve_until_stopped(broker, started)
 
@@ -104,10 +126,12 @@ async def _create(target: Target, topics: Sequence[tuple[str, int]]) -> None:
                 await client.admin.create_topics({topic: {"num_partitions": partitions}})
 
 
-def _welcome(address: str, folder: str, topic: str, *, temporary: bool) -> None:
+def _welcome(address: str, kafka: str, folder: str, topic: str, *, temporary: bool) -> None:
     """The address on a line of its own, for scripts; then three commands to try, and the dashboard."""
     server = "" if address == f"{HOST}:{DEFAULT_PORT}" else f" -b {address}"
     print(f"FlyQ is ready at {address}")
+    if kafka:
+        print(f"Kafka clients: bootstrap.servers={kafka}")
     print(f"Data lies in {folder}" + (", which is removed at the end" if temporary else ""))
     print("Try, in another terminal:")
     print(f"  echo hello | flyq produce {topic} --create-topic{server}")

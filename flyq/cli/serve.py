@@ -29,6 +29,9 @@ from flyq.cli.serving import create_broker, serve_until_stopped
 @click.option("--host", metavar="ADDRESS", help="Address to listen on.  [default: 127.0.0.1]")
 @click.option("--port", metavar="PORT", help="Client port; 0 picks a free port.  [default: 7171]")
 @click.option("--data-dir", metavar="DIR", help="Data directory.  [default: flyq-data]")
+@click.option("--kafka", is_flag=True, default=None, help="Also accept Kafka clients.")
+@click.option("--kafka-port", metavar="PORT", help="Port for Kafka clients; implies --kafka.  [default: 9092]")
+@click.option("--kafka-advertise", metavar="HOST[:PORT]", help="Address given to Kafka clients; implies --kafka.")
 def serve(
     config_file: str | None,
     check_config: bool,
@@ -36,12 +39,17 @@ def serve(
     host: str | None,
     port: str | None,
     data_dir: str | None,
+    kafka: bool | None,
+    kafka_port: str | None,
+    kafka_advertise: str | None,
 ) -> None:
     """Start a broker. SIGINT or SIGTERM shuts it down gracefully.
 
     Precedence of settings: flag, environment (FLYQ_SECTION__KEY), file, default. See flyq config show.
     """
     flags = {"listen.host": host, "listen.port": port, "listen.insecure": insecure, "broker.data_dir": data_dir}
+    if kafka or kafka_port is not None or kafka_advertise is not None:
+        flags |= {"kafka.enabled": True, "kafka.port": kafka_port, "kafka.advertise": kafka_advertise}
     config, _ = load_config(config_file, os.environ, flags)
     if check_config:
         check_tls_files(config, note)
@@ -55,5 +63,7 @@ async def _run(config: BrokerConfig) -> None:
 
     async def started() -> None:
         note(f"FlyQ is ready at {broker.address}")
+        if broker.kafka_address:
+            note(f"Kafka clients: bootstrap.servers={broker.kafka_address}")
 
     await serve_until_stopped(broker, started)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import re
 from collections.abc import Awaitable, Callable
@@ -17,6 +18,8 @@ from flyq.kafka.errors import NO_OVERRIDES, Overrides, kafka_code
 from flyq.kafka.session import Call
 from flyq.kafka.wire import Reader
 from flyq.model.errors import FlyqError
+from flyq.model.request import Reply, ServiceResult
+from flyq.net.eager_future import EagerFuture, outcome
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
@@ -36,7 +39,7 @@ class Api:
         serve: Handles a request body. An exception closes the connection, unless `error_response` can report it.
         throttled: Requests are delayed while the client exceeds a rate quota.
         pipelined: A request may start while earlier requests of this API are in flight on its connection.
-        errors: Overrides the codes of `error_response`.
+        errors: Overrides the codes of `error_response`; None disables it.
     """
 
     key: int
@@ -92,6 +95,31 @@ def api(
         return _encode(call, await result, throttled)
 
     return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
+
+
+def when_replied(result: ServiceResult, respond: Callable[[Reply], Body]) -> Result:
+    """Encode a service's reply as soon as it is available, without a task."""
+    if isinstance(result, Reply):
+        return respond(result)
+    assert result is not None
+    pending = asyncio.ensure_future(result)
+    response: EagerFuture[Body] = EagerFuture()
+
+    def done(_: object = None) -> None:
+        try:
+            if isinstance(reply := outcome(pending), Exception):
+                raise reply
+            body = respond(reply)
+        except Exception as error:
+            response.fail(error)
+        else:
+            response.settle(body)
+
+    if isinstance(pending, EagerFuture):
+        pending.tell(done)
+    else:
+        pending.add_done_callback(done)
+    return response
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import TypeAlias
 
 from flyq.model import errors as e
+from flyq.model.messages.core import Result
 
 NO_TRANSACTIONS = "FlyQ does not support transactions; remove transactional.id"
 
@@ -151,3 +152,10 @@ def kafka_code(error: e.FlyqError | int, overrides: Overrides = NO_OVERRIDES) ->
     kind = _CLASSES.get(error, e.FlyqError) if isinstance(error, int) else type(error)
     fallback = Code.REQUEST_TIMED_OUT if kind.retriable else Code.UNKNOWN_SERVER_ERROR
     return overrides.get(kind, _CODES.get(kind, fallback))
+
+
+def partition_code(result: Result, overrides: Overrides) -> Code:
+    """Translate the result of a request that carried the client's leader epoch."""
+    if result.error == e.NotReady.code and "leader_epoch" in (result.details or ()):
+        return Code.UNKNOWN_LEADER_EPOCH
+    return kafka_code(result.error, overrides)

@@ -11,6 +11,7 @@ import msgspec
 
 from flyq.broker.groups.offsets_topic import name_of_id, topic_named
 from flyq.broker.lifecycle import BrokerCore
+from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InvalidRequest
@@ -110,6 +111,7 @@ class Session(msgspec.Struct):
     bare_tokens: bool = False
     scram: ScramServer | None = None
     closing: bool = False
+    batch_order: BatchOrder = msgspec.field(default_factory=BatchOrder)
 
 
 class Call:

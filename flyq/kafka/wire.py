@@ -9,6 +9,8 @@ from flyq.model.errors import FrameTooLarge, MalformedFrame
 
 MAX_ITEMS = 50_000
 """Array items and tagged fields in one request. Bounds the time and memory that decoding takes."""
+MAX_PARTITIONS = 12_000
+"""Topics and partitions in one Produce or Fetch request: more than the largest topic has."""
 MAX_STRING = 32_767
 
 INT16 = struct.Struct(">h")
@@ -95,6 +97,11 @@ class Reader:
         self.items += count
         if self.items > MAX_ITEMS:
             raise FrameTooLarge(f"a request can have at most {MAX_ITEMS} array items")
+
+
+def check_partition_count(reader: Reader) -> None:
+    if reader.items > MAX_PARTITIONS:
+        raise FrameTooLarge(f"a request can name at most {MAX_PARTITIONS} topics and partitions")
 
 
 def pack_varint(value: int) -> bytes:

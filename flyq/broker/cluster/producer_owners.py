@@ -49,4 +49,6 @@ def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, imag
     for _, header in batches:
         producer_id = header.producer_id
         if producer_id >= 0 and number_of(producer_id, principal, image) is None:
-            raise FencedProducer(f"producer id {producer_id} was not issued to {principal}; request a new one")
+            raise FencedProducer(
+                f"producer id {producer_id} was not issued to {principal}; request a new one", {"principal": principal}
+            )

@@ -29,6 +29,7 @@ from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.security.validation.isolation import Isolation
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
 from flyq.storage.segment.details import SegmentDetails
+from flyq.storage.segment.epochs import LeaderEpochCache
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
@@ -71,6 +72,9 @@ class ServedPartition(Protocol):
 
     @property
     def leader_epoch(self) -> int: ...
+
+    @property
+    def leader_epochs(self) -> LeaderEpochCache: ...
 
     @property
     def high_watermark(self) -> int: ...

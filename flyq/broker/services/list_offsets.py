@@ -1,4 +1,4 @@
-"""Finds the log start, high watermark, log end, or first offset at or after a timestamp."""
+"""Finds the log start, high watermark, log end, end of a leader epoch, or first offset at or after a timestamp."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from flyq.model.errors import FencedLeaderEpoch, FlyqError, NotReady
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import (
     AT_EARLIEST,
+    AT_EPOCH_END,
     AT_LATEST,
     AT_LOG_END,
+    AT_MAX_TIMESTAMP,
     NO_EPOCH,
     ListOffsetsRequest,
     ListOffsetsResponse,
@@ -50,7 +52,12 @@ class ListOffsetsHandler:
         try:
             partition: ServedPartition = self._partitions.get(PartitionId(query.topic_id, query.partition))
             check_epoch(partition, query.leader_epoch)
-            offset, timestamp = await _look_up(partition, query.at)
+            if query.at == AT_EPOCH_END:
+                (epoch, offset), timestamp = _epoch_end(partition, query.record_epoch), -1
+            else:
+                offset, timestamp = await _look_up(partition, query.at)
+                written = offset < partition.log_end_offset
+                epoch = partition.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
         except FlyqError as error:
             self._metrics.item_error("list_offsets", error.code)
             fields = refusal(self._context, PartitionId(query.topic_id, query.partition), error)
@@ -61,6 +68,7 @@ class ListOffsetsHandler:
             offset=offset,
             timestamp=timestamp,
             leader_epoch=partition.leader_epoch,
+            record_epoch=epoch,
         )
 
 
@@ -72,7 +80,31 @@ async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:
         return partition.latest_offset(), -1
     if at == AT_LOG_END:
         return partition.log_end_offset, -1
+    if at == AT_MAX_TIMESTAMP:
+        return await _max_timestamp(partition)
     return await partition.offset_for_timestamp(at) or (-1, -1)
+
+
+async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
+    """One lookup, unless the segments' largest timestamp is deleted or uncommitted; then a binary search."""
+    best = -1, -1
+    probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
+    while best[1] < high:
+        if found := await partition.offset_for_timestamp(probe):
+            best = found
+        else:
+            high = probe - 1
+        probe = (best[1] + high + 1) // 2
+    return best
+
+
+def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
+    """Return the latest epoch at or below `epoch` and its end offset, from which Kafka consumers detect truncation."""
+    partition.latest_offset()  # raises unless this leader's log is authoritative
+    if not 0 <= epoch <= partition.leader_epoch:
+        return NO_EPOCH, -1
+    found, end = partition.leader_epochs.end_of(epoch, partition.log_end_offset)
+    return epoch if found < 0 or epoch == partition.leader_epoch else found, end
 
 
 def check_epoch(partition: ServedPartition, leader_epoch: int) -> None:

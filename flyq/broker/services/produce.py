@@ -35,6 +35,7 @@ from flyq.records.header import MAGIC_KAFKA
 from flyq.records.validation import check_bodies, check_keys, check_produced, lacks_max_timestamp, repair_timestamps
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import ValidatorChain, chain_of
+from flyq.storage.producers.sequence_check import ResumingBatches
 
 _API = "produce"
 _PendingT: TypeAlias = "Appended | asyncio.Future[Any]"
@@ -105,6 +106,8 @@ class ProduceHandler:
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
             batches = check_produced(data, config.max_message_bytes, magic)
+            if wanted.resume:
+                batches = ResumingBatches(batches)
             check_owner(batches, who, self._context.image())
             if (
                 _is_looked_into(config)

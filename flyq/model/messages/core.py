@@ -252,10 +252,12 @@ class DescribeTopicsResponse(Message):
 
 
 class ProducePartition(PartitionRef):
-    """`size` bytes of the payload, in the order of the list, are this partition's batches."""
+    """`size` bytes of the payload, in the order of the list, are this partition's batches. `resume`: a producer
+    that the partition does not know may start at any sequence (P6)."""
 
     size: Size = 0
     leader_epoch: Epoch = NO_EPOCH
+    resume: bool = False
 
 
 class ProduceRequest(Message):
@@ -329,14 +331,18 @@ class FetchResponse(Message):
 AT_EARLIEST = -2
 AT_LATEST = -1
 AT_LOG_END = -3
+AT_MAX_TIMESTAMP = -4
+AT_EPOCH_END = -5
 """`at` below zero; from zero on it is a timestamp: the first record that is not older."""
 
 
 class OffsetQuery(PartitionRef):
-    """AT_LATEST is the high watermark (what a consumer may read up to), AT_LOG_END the leader's log end."""
+    """AT_LATEST is the high watermark (what a consumer may read up to), AT_LOG_END the leader's log end,
+    AT_MAX_TIMESTAMP the first record with the largest timestamp, and AT_EPOCH_END the end of `record_epoch`."""
 
-    at: Annotated[int, Meta(ge=-3, le=2**63 - 1)] = AT_LATEST
+    at: Annotated[int, Meta(ge=-5, le=2**63 - 1)] = AT_LATEST
     leader_epoch: Epoch = NO_EPOCH
+    record_epoch: Epoch = NO_EPOCH
 
 
 class ListOffsetsRequest(Message):
@@ -346,11 +352,13 @@ class ListOffsetsRequest(Message):
 
 
 class OffsetResult(PartitionResult):
-    """offset -1 = no record is that new; `timestamp` is that record's, -1 where none was asked."""
+    """offset -1 = no record is that new; `timestamp` is that record's, -1 where none was asked. `record_epoch` is the
+    leader epoch that wrote the offset, or for AT_EPOCH_END the one that ends there."""
 
     offset: int = -1
     timestamp: int = -1
     leader_epoch: int = NO_EPOCH
+    record_epoch: int = NO_EPOCH
 
 
 class ListOffsetsResponse(Message):

@@ -15,6 +15,7 @@ from flyq.model.errors import (
     TooManyProducers,
     UnknownProducer,
 )
+from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS
 from flyq.records.header import BatchHeader
 from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerState, ProducerTable
 
@@ -25,6 +26,12 @@ _BEHIND = SEQUENCES // 2
 """A distance of sequences from there on means: behind, not ahead."""
 _RETRY_MS = 120_000
 """The default delivery timeout: a producer that wrote more recently may still be retrying."""
+
+
+class ResumingBatches(list[tuple[int, BatchHeader]]):
+    """Marks a single batch that may start at any sequence if its producer is unknown (P6)."""
+
+    __slots__ = ()
 
 
 def check_sequences(
@@ -49,6 +56,9 @@ def check_sequences(
             and (state.last_sequence + 1) & SEQUENCE_MASK == header.base_sequence
         ):
             return None
+        if state is None and isinstance(batches, ResumingBatches) and not _may_be_retrying(table, producer_id, now_ms):
+            _check_room(table, 0, now_ms, may_evict)
+            return None
         found = _check_batch(table, header, state, None, 0, now_ms, may_evict)
         return None if found == NEW else [found]
     ahead: dict[int, tuple[int, int]] = {}  # epoch and last sequence once the batches before are appended
@@ -66,6 +76,11 @@ def check_sequences(
             newcomers += state is None and before is None
             ahead[producer_id] = header.producer_epoch, _last_sequence(header)
     return None if verdicts.count(NEW) == len(verdicts) else verdicts
+
+
+def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
+    """An evicted producer has been idle for longer than any that remains."""
+    return producer_id in table.evicted and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
 
 
 def _check_batch(

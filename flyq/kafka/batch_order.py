@@ -1,0 +1,35 @@
+"""Keeps an idempotent producer's batch from overtaking an earlier one that was refused (P6). No I/O.
+
+A partition that does not know a Kafka producer accepts any sequence. If it refused the first batch and then accepted
+the second, the first could never be written. So only a client's oldest unacknowledged batch may resume a producer.
+"""
+
+from __future__ import annotations
+
+MAX_STREAMS = 4_096
+_SEQUENCES = 2**31
+
+
+class BatchOrder:
+    """The unacknowledged batches of one connection. A stream is a hash of partition, producer id and epoch."""
+
+    __slots__ = ("_newest",)
+
+    def __init__(self) -> None:
+        self._newest: dict[int, int] = {}
+
+    def received(self, stream: int, sequence: int) -> bool:
+        """Record a batch, and return whether it is the oldest one that the client has yet to deliver.
+
+        Clients retry in order, so a sequence that does not advance starts a retry. This also unblocks a client that
+        gave up on the refused batch or delivered it to another leader.
+        """
+        previous = self._newest.pop(stream, None)
+        self._newest[stream] = sequence
+        if len(self._newest) > MAX_STREAMS:
+            del self._newest[next(iter(self._newest))]
+        return previous is None or (previous - sequence) % _SEQUENCES < _SEQUENCES // 2
+
+    def acknowledged(self, stream: int, sequence: int) -> None:
+        if self._newest.get(stream) == sequence:
+            del self._newest[stream]

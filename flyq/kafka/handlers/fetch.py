@@ -1,0 +1,137 @@
+"""Fetch. The service's buffers go into the response as they are. There are no fetch sessions."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from functools import cache, partial
+from typing import NamedTuple, cast
+
+from flyq.host.filesystem import Buffer
+from flyq.kafka.api import Api, Body, Result, when_replied
+from flyq.kafka.codec import encode
+from flyq.kafka.errors import Code, Overrides, partition_code
+from flyq.kafka.session import Call
+from flyq.kafka.tables import fetch as t
+from flyq.kafka.wire import INT32, Reader, check_partition_count, pack_length
+from flyq.model import errors as e
+from flyq.model.messages import core as m
+from flyq.model.request import Reply
+from flyq.records.header import MAGIC_KAFKA
+
+_OPTIONS = struct.Struct(">iiix")
+_SESSION_EPOCH = struct.Struct(">4xi")
+_RESULT = struct.Struct(">ihqqq")
+_BY_UUID = 13
+# The Java consumer treats errors that Kafka does not send in a fetch, such as a timeout, as fatal.
+_ERRORS: Overrides = dict.fromkeys((e.BrokerBusy, e.NotAvailable, e.RequestTimedOut), Code.KAFKA_STORAGE_ERROR)
+_UUID_ERRORS: Overrides = {**_ERRORS, e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID}
+
+
+class _Topic(NamedTuple):
+    """`header` is the encoded name or UUID and the partition count, which the response repeats."""
+
+    header: bytes
+    partitions: list[m.FetchPartition]
+    error: int
+
+
+def fetch(call: Call, reader: Reader) -> Result:
+    if call.version < 15:
+        reader.take(4)  # replica id
+    max_wait_ms, min_bytes, max_bytes = reader.unpack(_OPTIONS)
+    if call.version >= 7 and reader.unpack(_SESSION_EPOCH)[0] > 0:
+        return [encode(t.FetchResponse(0, Code.FETCH_SESSION_ID_NOT_FOUND), call.version, call.flexible)]
+    topics = [_read_topic(call, reader) for _ in range(reader.count())]
+    wanted = [partition for topic in topics if not topic.error for partition in topic.partitions]
+    if min_bytes <= 0 or max_wait_ms < 0 or any(topic.error for topic in topics):
+        max_wait_ms = 0
+    request = m.FetchRequest(wanted, max_wait_ms, max(min_bytes, 0), max(max_bytes, 1), formats=(MAGIC_KAFKA,))
+    try:
+        result = call.execute(request)
+    except e.BrokerBusy:  # over quota: Kafka sends an empty response
+        return [encode(t.FetchResponse(call.throttle_ms()), call.version, call.flexible)]
+    return when_replied(result, partial(_respond, call, topics))
+
+
+def _read_topic(call: Call, reader: Reader) -> _Topic:
+    start, error = reader.at, Code.NONE
+    if call.version >= _BY_UUID:
+        if (topic_id := call.broker.id_of_uuid(bytes(reader.take(16)))) is None:
+            topic_id, error = 0, Code.UNKNOWN_TOPIC_ID
+    elif (topic_id := call.broker.topic_id(name := reader.string() or "")) is None:
+        topic_id, error = 0, call.missing_topic(name)
+    count = reader.count()
+    check_partition_count(reader)
+    header = bytes(reader.data[start : reader.at])
+    rows = _read_rows(reader, _row_layout(call.version), count)
+    if call.version < 9:
+        rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
+    partitions = [
+        m.FetchPartition(topic_id, number, offset, size if size > 0 else 0, epoch)
+        for number, epoch, offset, size in rows
+    ]
+    reader.tags()
+    return _Topic(header, partitions, error)
+
+
+@cache
+def _row_layout(version: int) -> struct.Struct:
+    """Partition, leader epoch (from version 9), offset and maximum bytes. Fields for followers are skipped."""
+    return struct.Struct(
+        ">iiq12xix" if version >= 12 else ">iiq8xi" if version >= 9 else ">iq8xi" if version >= 5 else ">iqi"
+    )
+
+
+def _read_rows(reader: Reader, layout: struct.Struct, count: int) -> Iterable[tuple[int, ...]]:
+    start = reader.at
+    block = reader.take(layout.size * count)
+    # In flexible versions a row's last byte counts its tagged fields. Without any, all rows have the same size.
+    if not reader.flexible or not any(block[layout.size - 1 :: layout.size]):
+        return layout.iter_unpack(block)
+    reader.at, rows = start, []
+    for _ in range(count):
+        rows.append(reader.unpack(layout))
+        reader.at -= 1
+        reader.tags()
+    return rows
+
+
+def _respond(call: Call, topics: list[_Topic], reply: Reply) -> Body:
+    version, flexible = call.version, call.flexible
+    results, payload = iter(cast(m.FetchResponse, reply.message).partitions), iter(reply.payload)
+    errors = _UUID_ERRORS if version >= _BY_UUID else _ERRORS
+    tags = b"\0" * flexible
+    # No aborted transactions and no preferred read replica.
+    constant = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
+    no_records = constant + pack_length(0, flexible) + tags
+    body: list[Buffer] = []
+    out = bytearray(INT32.pack(call.throttle_ms()))
+    out += bytes(6 if version >= 7 else 0) + pack_length(len(topics), flexible)  # error code 0, session id 0
+    for header, partitions, topic_error in topics:
+        out += header
+        for wanted in partitions:
+            result = m.FetchResult() if topic_error else next(results)
+            code, size, end = topic_error, result.size, result.high_watermark
+            if result.error:
+                code = partition_code(result, errors)
+            elif not result.lease and not size:
+                code = Code.NOT_LEADER_OR_FOLLOWER  # L9: make the client look for a newer leader
+            out += _RESULT.pack(wanted.partition, code, end, end, result.log_start_offset)
+            if version < 5:
+                del out[-8:]
+            if not size:
+                out += no_records
+                continue
+            out += constant + pack_length(size, flexible)
+            body.append(out)
+            while size:
+                body.append(piece := next(payload))
+                size -= len(piece)
+            out = bytearray(tags)
+        out += tags
+    body.append(out + tags)
+    return body
+
+
+APIS = (Api(1, "Fetch", (4, 16), 12, t.FetchRequest, t.FetchResponse, fetch),)

@@ -1,0 +1,86 @@
+"""ListOffsets and OffsetForLeaderEpoch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flyq.kafka.api import api
+from flyq.kafka.errors import Code, Overrides, partition_code
+from flyq.kafka.session import Call
+from flyq.kafka.tables import list_offsets as t
+from flyq.model.errors import BrokerBusy, FlyqError, NotAvailable
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages import core as m
+
+_SPECIAL = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
+"""-4 is the earliest offset on local disk."""
+_NO_RECORD = 2**63 - 1
+"""A timestamp that matches nothing, for queries about tiered storage."""
+
+
+async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffsetsResponse:
+    queries = [
+        (topic.name, m.OffsetQuery(0, p.partition_index, _position(p.timestamp), max(p.current_leader_epoch, -1)))
+        for topic in request.topics
+        for p in topic.partitions
+    ]
+    results = await _query(call, queries, Code.OFFSET_NOT_AVAILABLE if call.version >= 5 else Code.LEADER_NOT_AVAILABLE)
+
+    def partition(wanted: t.ListOffsetsPartition) -> t.ListOffsetsPartitionResult:
+        code, found = next(results)
+        return t.ListOffsetsPartitionResult(
+            wanted.partition_index, code, found.timestamp, found.offset, found.record_epoch
+        )
+
+    topics = [t.ListOffsetsTopicResult(topic.name, list(map(partition, topic.partitions))) for topic in request.topics]
+    return t.ListOffsetsResponse(0, topics)
+
+
+def _position(timestamp: int) -> int:
+    return timestamp if timestamp >= 0 else _SPECIAL.get(timestamp, _NO_RECORD)
+
+
+async def epoch_ends(call: Call, request: t.OffsetForLeaderEpochRequest) -> t.OffsetForLeaderEpochResponse:
+    def query(p: t.EpochPartition) -> m.OffsetQuery:
+        return m.OffsetQuery(0, p.partition, m.AT_EPOCH_END, max(p.current_leader_epoch, -1), max(p.leader_epoch, -1))
+
+    queries = [(topic.topic, query(p)) for topic in request.topics for p in topic.partitions]
+    results = await _query(call, queries, Code.NOT_LEADER_OR_FOLLOWER)
+
+    def partition(wanted: t.EpochPartition) -> t.EpochPartitionResult:
+        code, found = next(results)
+        return t.EpochPartitionResult(code, wanted.partition, found.record_epoch, found.offset)
+
+    topics = [t.EpochTopicResult(topic.topic, list(map(partition, topic.partitions))) for topic in request.topics]
+    return t.OffsetForLeaderEpochResponse(0, topics)
+
+
+async def _query(
+    call: Call, queries: list[tuple[str, m.OffsetQuery]], unavailable: Code
+) -> Iterator[tuple[Code, m.OffsetResult]]:
+    """Fill in the topic ids, and return each query's error code and result in order."""
+    errors: Overrides = {NotAvailable: unavailable, BrokerBusy: unavailable}
+    results, known = {}, []
+    for index, (name, query) in enumerate(queries):
+        if (topic_id := call.broker.topic_id(name)) is None or query.partition < 0:
+            results[index] = call.missing_topic(name), m.OffsetResult()
+        else:
+            query.topic_id = topic_id
+            known.append(index)
+    for start in range(0, len(known), MAX_PARTITIONS_PER_REQUEST):
+        chunk = known[start : start + MAX_PARTITIONS_PER_REQUEST]
+        try:
+            request = m.ListOffsetsRequest([queries[index][1] for index in chunk])
+            found = (await call.run(request, m.ListOffsetsResponse)).partitions
+        except FlyqError as error:
+            found = [m.OffsetResult(error.code)] * len(chunk)
+        results |= {index: (partition_code(one, errors), one) for index, one in zip(chunk, found, strict=True)}
+    return (results[index] for index in range(len(queries)))
+
+
+APIS = (
+    api(2, "ListOffsets", (1, 9), 6, t.ListOffsetsRequest, t.ListOffsetsResponse, list_offsets),
+    api(
+        23, "OffsetForLeaderEpoch", (2, 4), 4, t.OffsetForLeaderEpochRequest, t.OffsetForLeaderEpochResponse, epoch_ends
+    ),
+)

@@ -1,0 +1,184 @@
+"""Produce and InitProducerId. Batches reach the produce service before the handler returns, and are not decoded."""
+
+from __future__ import annotations
+
+import struct
+from functools import partial
+from typing import cast
+
+import msgspec
+
+from flyq.kafka.api import Api, Body, Result, api, when_replied
+from flyq.kafka.errors import NO_TRANSACTIONS, Code, Overrides, kafka_code
+from flyq.kafka.session import Call
+from flyq.kafka.tables import produce as t
+from flyq.kafka.wire import INT32, Reader, check_partition_count, pack_length, pack_string
+from flyq.model import errors as e
+from flyq.model.messages import core as m
+from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
+from flyq.model.request import Reply
+from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, check_batch
+
+_OPTIONS = struct.Struct(">hi")
+_BATCH = struct.Struct(">8xi31xqhi")
+"""Length, producer id, producer epoch and base sequence."""
+_RESULT = struct.Struct(">ihq")
+_LOCAL_TIMEOUT_MS = 30_000
+"""Kafka applies the request's timeout only to acks=all, so other requests may carry any value."""
+_RETRY = Code.NOT_ENOUGH_REPLICAS
+"""Every client retries this error, and knows that nothing was written."""
+_ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog: Code.KAFKA_STORAGE_ERROR}
+
+
+class _Write(msgspec.Struct, gc=False):
+    """One partition of a request. `stream` is None without idempotence; see `BatchOrder`."""
+
+    partition: int
+    batch: memoryview
+    stream: int | None = None
+    sequence: int = -1
+    oldest: bool = False
+    code: int = 0
+    message: str | None = None
+    offset: int = -1
+
+
+_Topics = list[tuple[bytes, list[_Write]]]
+"""Each topic's name and partition count as they were encoded, which the response repeats, and its partitions."""
+
+
+def produce(call: Call, reader: Reader) -> Result:
+    if call.version < 3:
+        raise e.UnsupportedVersion("Produce before version 3 is not supported; configure the client for Kafka 0.11+")
+    transactional = reader.string() is not None
+    acks, timeout_ms = reader.unpack(_OPTIONS)
+    topics: _Topics = []
+    writes, wanted = [], []
+    # With acks=0 the outcome is needed too, because a failure closes the connection.
+    required = acks or 1
+    for _ in range(reader.count()):
+        start = reader.at
+        name, count = reader.string() or "", reader.count()
+        check_partition_count(reader)
+        topic_id = call.broker.topic_id(name)
+        partitions: list[_Write] = []
+        topics.append((bytes(reader.data[start : reader.at]), partitions))
+        for _ in range(count):
+            write = _read_partition(call, reader, name)
+            partitions.append(write)
+            if transactional:
+                write.code, write.message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS
+            elif not -1 <= acks <= 1:
+                write.code = Code.INVALID_REQUIRED_ACKS
+            elif topic_id is None:
+                write.code = call.missing_topic(name)
+            elif not write.code:
+                writes.append(write)
+                wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.oldest))
+                if write.stream is not None:
+                    required = -1
+        reader.tags()
+    request = m.ProduceRequest(wanted, required, max(timeout_ms, 0) if acks < 0 else _LOCAL_TIMEOUT_MS, MAGIC_KAFKA)
+    try:
+        result = call.execute(request, writes[0].batch if len(writes) == 1 else _gather(reader.data, writes))
+    except e.FlyqError as error:
+        result = Reply(m.ProduceResponse([m.ProduceResult(**m.error_fields(error))] * len(writes)))
+    return when_replied(result, partial(_respond, call, acks, topics, writes))
+
+
+def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
+    (partition,), size = reader.unpack(INT32), reader.length()
+    write = _Write(partition, reader.take(max(size, 0)))
+    reader.tags()
+    if size >= HEADER_SIZE:
+        length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
+        if producer_id >= 0:
+            write.stream = hash((topic, partition, producer_id, epoch))
+            write.oldest = call.session.batch_order.received(write.stream, write.sequence)
+        if length + PREFIX_SIZE == size:
+            return write
+    write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2"
+    return write
+
+
+def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
+    """Move the batches to the start of the request's buffer, so that they take no memory outside the budget."""
+    end = 0
+    for write in writes:
+        start, end = end, end + len(write.batch)
+        request[start:end] = write.batch
+        write.batch = request[start:end]
+    return request[:end]
+
+
+def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply) -> Body:
+    call.settled = reply.settled
+    for write, result in zip(writes, cast(m.ProduceResponse, reply.message).partitions, strict=True):
+        if result.error:
+            write.code, write.message = _error_code(write, result), result.message
+            continue
+        write.offset = result.base_offset
+        if write.stream is not None:
+            call.session.batch_order.acknowledged(write.stream, write.sequence)
+    flexible = call.flexible
+    tags = b"\0" * flexible
+    parts = [pack_length(len(topics), flexible)]
+    for header, partitions in topics:
+        parts.append(header)
+        for write in partitions:
+            if write.code and not acks:
+                raise e.FlyqError(f"a write with acks=0 failed: {write.message or Code(write.code).name}")
+            end = _result_end(call.version, write.message) if write.message else _SUCCESS_END[call.version]
+            parts += _RESULT.pack(write.partition, write.code, write.offset), end
+        parts.append(tags)
+    parts += INT32.pack(call.throttle_ms()), tags
+    return [b"".join(parts)] if acks else None
+
+
+def _result_end(version: int, message: str | None) -> bytes:
+    """Encode the log append time and log start offset (both -1), the record errors and the error message."""
+    if version < 8:
+        return b"\xff" * (8 if version < 5 else 16)
+    flexible = version >= 9
+    return b"\xff" * 16 + pack_length(0, flexible) + pack_string(message, flexible) + b"\0" * flexible
+
+
+_SUCCESS_END = [_result_end(version, None) for version in range(12)]
+
+
+def _error_code(write: _Write, result: m.ProduceResult) -> Code:
+    details = result.details or {}
+    if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.oldest:
+        return _RETRY
+    if result.error == e.FencedProducer.code and "principal" in details:
+        return Code.CLUSTER_AUTHORIZATION_FAILED
+    if result.error == e.CorruptBatch.code:
+        try:
+            check_batch(write.batch, 0, len(write.batch))
+        except e.CorruptBatch:
+            return Code.CORRUPT_MESSAGE
+        return Code.INVALID_RECORD  # the checksum is right, so a retry would fail again
+    return kafka_code(result.error, _ERRORS)
+
+
+async def init_producer_id(call: Call, request: t.InitProducerIdRequest) -> t.InitProducerIdResponse:
+    """Without a transaction, Kafka ignores the client's current id and issues a new one."""
+    if request.transactional_id is not None:
+        return t.InitProducerIdResponse(0, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    try:
+        issued = await call.run(InitProducerIdRequest(), InitProducerIdResponse)
+    except e.FlyqError as error:
+        if error.retriable or isinstance(error, e.OutcomeUnknown):
+            return t.InitProducerIdResponse(0, Code.COORDINATOR_LOAD_IN_PROGRESS)
+        raise
+    return t.InitProducerIdResponse(0, 0, issued.producer_id, issued.producer_epoch)
+
+
+APIS = (
+    # Versions 0 to 2 are advertised because old librdkafka does not compress without them.
+    Api(0, "Produce", (0, 11), 9, t.ProduceRequest, t.ProduceResponse, produce, pipelined=True),
+    api(
+        22, "InitProducerId", (0, 4), 2, t.InitProducerIdRequest, t.InitProducerIdResponse, init_producer_id,
+        errors={e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED},
+    ),
+)  # fmt: skip
