@@ -2,7 +2,8 @@
 # Run a FlyQ cluster of local broker processes.
 #
 #   cluster.sh up [--nodes 3] [--dir DIR]     create the cluster if needed, start stopped brokers, wait until ready;
-#                                             --no-security creates it without authentication
+#                                             --no-security creates it without authentication;
+#                                             --kafka creates it with a listener for Kafka clients
 #   cluster.sh down [--dir DIR]               stop the brokers one at a time and keep the data
 #   cluster.sh status [--dir DIR]             one line for each node; exit code 10 unless all are ready
 #   cluster.sh logs [N] [--dir DIR]           the last lines of every node's log, or all of node N's
@@ -25,7 +26,7 @@ fail() { # CODE TEXT
     say "$*"
     exit "$code"
 }
-usage() { sed -n '3,11s/^# \{0,3\}//p' "${BASH_SOURCE[0]}"; }
+usage() { sed -n '3,12s/^# \{0,3\}//p' "${BASH_SOURCE[0]}"; }
 
 # -- programs ---------------------------------------------------------------------------------------------
 
@@ -82,7 +83,7 @@ need_node() { # N
 }
 
 make_cluster() { # COUNT
-    local count=$1 ports id brokers=()
+    local count=$1 ports id brokers=() options=()
     if [ -f "$DIR/cluster.plan" ]; then
         say "an earlier attempt to create the cluster was interrupted; starting over"
         while read -r id _; do
@@ -93,7 +94,7 @@ make_cluster() { # COUNT
     if [ -n "$(find "$DIR" -mindepth 1 -maxdepth 1 ! -name .lock ! -name cluster.tmp -print -quit)" ]; then
         fail 2 "$DIR is not empty and was not created by cluster.sh; choose another --dir"
     fi
-    ports=$("$PYTHON" "$HERE/cluster_help.py" ports $((3 * count))) || exit 1
+    ports=$("$PYTHON" "$HERE/cluster_help.py" ports $((4 * count))) || exit 1
     # shellcheck disable=SC2086
     set -- $ports
     for id in $(seq "$count"); do
@@ -102,8 +103,9 @@ make_cluster() { # COUNT
     done >"$DIR/cluster.tmp" && mv "$DIR/cluster.tmp" "$DIR/cluster.plan" || fail 1 "cannot write into $DIR"
     read_conf "$DIR/cluster.plan"
     for id in "${IDS[@]}"; do brokers+=("$id@127.0.0.1:${CLIENT[id]}:${PEER[id]}:${RAFT[id]}"); done
+    [ -z "$KAFKA" ] || options=("${@/#/--kafka-port=}") # the remaining ports
     # shellcheck disable=SC2086
-    "$FLYQ" admin cluster init $NO_SECURITY --format json --brokers "$(IFS=,; echo "${brokers[*]}")" --dir "$DIR" >/dev/null 9>&- ||
+    "$FLYQ" admin cluster init $NO_SECURITY "${options[@]}" --format json --brokers "$(IFS=,; echo "${brokers[*]}")" --dir "$DIR" >/dev/null 9>&- ||
         fail 1 "the cluster was not created"
     mv "$DIR/cluster.plan" "$DIR/cluster.conf" || fail 1 "cannot write into $DIR"
 }
@@ -211,6 +213,13 @@ bootstrap() {
     (IFS=,; echo "${found[*]}")
 }
 
+kafka_bootstrap() {
+    local id
+    for id in "${IDS[@]}"; do
+        sed -n '/^\[kafka\]/,/^\[/s/^port *= *\([0-9]*\).*/127.0.0.1:\1/p' "$DIR/$id/flyq.toml" 2>/dev/null
+    done | paste -sd,
+}
+
 # Wait until `flyq admin cluster health` reports every replica in sync.
 wait_healthy() {
     local end=$((SECONDS + READY_SECONDS)) why
@@ -235,6 +244,9 @@ up() {
         if [ -n "$NODES_GIVEN" ] && [ "$NODES" -ne ${#IDS[@]} ]; then
             fail 2 "the cluster in $DIR has ${#IDS[@]} nodes, not $NODES; choose another --dir"
         fi
+        if [ -n "$KAFKA" ] && [ -z "$(kafka_bootstrap)" ]; then
+            fail 2 "the cluster in $DIR was created without --kafka; add [kafka] to each flyq.toml, or choose another --dir"
+        fi
     else
         make_cluster "$NODES"
     fi
@@ -243,6 +255,7 @@ up() {
     wait_ready "${IDS[@]}" || exit
     write_client
     echo "bootstrap: $(bootstrap)"
+    [ -z "$(kafka_bootstrap)" ] || echo "kafka: $(kafka_bootstrap)"
     echo "clients: --config $DIR/client.toml"
 }
 
@@ -300,7 +313,7 @@ restart_rolling() {
     wait_healthy || fail $? "the cluster is not healthy after the restart"
 }
 
-DIR=flyq-cluster NODES=3 NODES_GIVEN='' COMMAND='' NODE='' NO_SECURITY=''
+DIR=flyq-cluster NODES=3 NODES_GIVEN='' COMMAND='' NODE='' NO_SECURITY='' KAFKA=''
 while [ $# -gt 0 ]; do
     case "$1" in
     --dir | --nodes)
@@ -309,6 +322,7 @@ while [ $# -gt 0 ]; do
         shift
         ;;
     --no-security) NO_SECURITY=$1 ;;
+    --kafka) KAFKA=yes ;;
     --dir=*) DIR=${1#*=} ;;
     --nodes=*) NODES=${1#*=} NODES_GIVEN=yes ;;
     -h | --help)

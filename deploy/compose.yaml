@@ -8,6 +8,7 @@
 #
 # flyq-client/client.toml contains the admin password. Local clients connect to localhost:7171, :7271 and :7371.
 # For remote clients or other containers, set FLYQ_ADVERTISE=this-machine.example for both init and up.
+# To accept Kafka clients, add -f deploy/compose.kafka.yaml to up.
 # FLYQ_CLIENT overrides ./flyq-client, and FLYQ_IMAGE overrides the image.
 x-broker: &broker
   image: ${FLYQ_IMAGE:-flyq}

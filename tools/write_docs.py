@@ -22,6 +22,7 @@ from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
 from flyq.cli.root import root  # noqa: E402
+from flyq.kafka.apis import APIS  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
 from tools import api_reference  # noqa: E402
@@ -54,6 +55,12 @@ def command_help() -> str:
 def exit_codes() -> str:
     """Code and meaning."""
     return "\n".join(["| code | meaning |", "|---|---|", *(f"| {c} | {m} |" for c, m in MEANINGS.items())]) + "\n"
+
+
+def kafka_apis() -> str:
+    """The versions that the Kafka listener advertises."""
+    rows = [f"| {key} | {api.title} | {api.versions[0]}-{api.versions[1]} |" for key, api in sorted(APIS.items())]
+    return "\n".join(["| Key | API | Versions |", "|---|---|---|", *rows]) + "\n"
 
 
 def settings() -> str:
@@ -138,6 +145,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "commands": ("docs/reference/cli.md", command_help),
     "settings": ("docs/reference/configuration.md", settings),
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
+    "Kafka APIs": ("docs/guides/kafka.md", kafka_apis),
     "metrics": ("docs/reference/metrics.md", metrics),
     "exporter metrics": ("docs/operations/monitoring.md", lambda: metrics(exporter.SECTIONS)),
 }

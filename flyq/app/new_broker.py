@@ -23,7 +23,7 @@ from flyq.storage.datadir.voters import VoterSet, write_voters
 if TYPE_CHECKING:
     from flyq.model.messages.cluster import DescribeClusterResponse
 
-_NOT_INHERITED = ("broker.rack", "broker.first_user", "listen.advertise", "listen.names", "cluster.observer", "client.")
+_NOT_INHERITED = ("broker.rack", "broker.first_user", "listen.advertise", "listen.names", "kafka.advertise", "cluster.observer", "client.")
 
 
 class ConfigFile(NamedTuple):
@@ -140,7 +140,10 @@ def check_free(fs: FileSystem, path: str) -> None:
 
 
 def claim_ports(taken: dict[tuple[str, int], int], file: ConfigFile) -> None:
-    """Add a broker's addresses to `taken`, which maps them to broker ids. Raises `UsageError` for a duplicate."""
+    """Add a broker's addresses to `taken`, which maps them to broker ids. Raises `UsageError` for a duplicate.
+
+    The Kafka port is inherited rather than given, so it moves to the next unused one instead.
+    """
     config = file.config()
     member = config.cluster.entry(config.broker.id)
     for port in filter(None, (config.listen.port, member.port, member.raft_port)):
@@ -149,6 +152,10 @@ def claim_ports(taken: dict[tuple[str, int], int], file: ConfigFile) -> None:
                 f"{member.host}:{port} is already used by broker {taken[member.host, port]}; brokers on the same host "
                 "need different ports"
             )
+        taken[member.host, port] = member.broker_id
+    if config.kafka.enabled and (port := config.kafka.port):
+        while (member.host, port) in taken:
+            file.values["kafka.port"] = port = port + 1
         taken[member.host, port] = member.broker_id
 
 

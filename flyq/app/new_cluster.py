@@ -40,12 +40,19 @@ _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]
 class NewBroker(NamedTuple):
     member: Member
     client_port: int
+    kafka_port: int = 0
+    """0 = no Kafka listener."""
 
     @property
     def client(self) -> str:
         """Where clients connect."""
         host = self.member.host
         return f"[{host}]:{self.client_port}" if ":" in host else f"{host}:{self.client_port}"
+
+    @property
+    def kafka(self) -> str:
+        """Where Kafka clients connect."""
+        return f"{self.client.rpartition(':')[0]}:{self.kafka_port}"
 
 
 class Plan(NamedTuple):
@@ -60,6 +67,10 @@ class Plan(NamedTuple):
     @property
     def bootstrap_servers(self) -> str:
         return ",".join(broker.client for broker in self.brokers)
+
+    @property
+    def kafka_bootstrap_servers(self) -> str:
+        return ",".join(broker.kafka for broker in self.brokers if broker.kafka_port)
 
     @property
     def reachable(self) -> bool:
@@ -92,9 +103,12 @@ def make_plan(
     security: bool = True,
     insecure: bool = False,
     names: Sequence[str] = (),
+    kafka_ports: Sequence[int] = (),
 ) -> Plan:
     """Raises `UsageError` or `ConfigError` when these cannot be a cluster."""
     found = tuple(parse_broker(text) for text in brokers)
+    if kafka_ports:
+        found = _with_kafka_ports(found, kafka_ports)
     by_id = {broker.member.broker_id: broker.member for broker in found}
     if len(by_id) != len(found):
         raise UsageError("a broker ID is given twice")
@@ -109,15 +123,26 @@ def make_plan(
         raise UsageError("no brokers are given")
     taken: set[tuple[str, int]] = {(m.host, port) for m in by_id.values() for port in (m.port, m.raft_port)}
     for broker in found:
-        if (broker.member.host, broker.client_port) in taken:
-            raise UsageError(f"{broker.client} is given twice; brokers on the same host need different ports")
-        taken.add((broker.member.host, broker.client_port))
+        for port, address in ((broker.client_port, broker.client), (broker.kafka_port, broker.kafka)):
+            if port and (broker.member.host, port) in taken:
+                raise UsageError(f"{address} is given twice; brokers on the same host need different ports")
+            taken.add((broker.member.host, port))
     if plan.reachable and not (security or insecure):
         raise UsageError(
             "without security, anyone on the network has full access to the brokers; pass --insecure if the network "
             "is trusted"
         )
     return plan
+
+
+def _with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tuple[NewBroker, ...]:
+    """Take a port for each broker, or a single one from which brokers on the same host count up."""
+    if len(ports) == 1:
+        hosts = [broker.member.host for broker in brokers]
+        ports = [ports[0] + hosts[:index].count(host) for index, host in enumerate(hosts)]
+    if len(ports) != len(brokers) or not all(0 < port <= 65_535 for port in ports):
+        raise UsageError("give --kafka-port once, or once per broker; all Kafka ports must be from 1 to 65535")
+    return tuple(broker._replace(kafka_port=port) for broker, port in zip(brokers, ports, strict=True))
 
 
 def check_free(fs: FileSystem, folder: str, plan: Plan) -> None:
@@ -198,6 +223,7 @@ def configuration(plan: Plan, broker: NewBroker) -> bytes:
         {
             "broker": me,
             "listen": listen,
+            **({"kafka": {"enabled": True, "port": broker.kafka_port}} if broker.kafka_port else {}),
             "cluster": {"brokers": [str(other.member) for other in plan.brokers]},
             "peer": peer,
         }

@@ -9,6 +9,7 @@ import asyncio
 import enum
 import json
 import logging
+import re
 from typing import Any, cast
 
 from aiohttp import web
@@ -36,6 +37,9 @@ MAX_EARLY_BYTES = 64 * KIB
 _UPGRADE_PATH = "/v1/binary"
 _UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
 _HEAD_END = b"\r\n\r\n"
+_KAFKA_START = re.compile(rb"\0\0..\0[\x03\x11\x12]\0", re.DOTALL)
+"""The size, key and version of a Kafka client's first request: Metadata, SaslHandshake or ApiVersions."""
+_KAFKA_WARNING_SECONDS = 10.0
 
 
 class _State(enum.Enum):
@@ -55,6 +59,7 @@ class GatewayCounts:
         self.open = 0
         self.refused = 0
         self.bad_requests = 0
+        self.kafka_warned_at = -_KAFKA_WARNING_SECONDS
         self.turned_away = 0
         """Requests that named another host, or came from another site's page."""
 
@@ -174,9 +179,13 @@ class GatewayProtocol(RequestHandler):
         start = bytes(self._kept)
         if len(start) < len(MAGIC) and MAGIC.startswith(start):
             return
+        if len(start) == 4 and start.startswith(b"\0\0"):  # some Kafka clients send the size separately
+            return
         self._kept.clear()
         if start.startswith(MAGIC):
             self._refuse_frames()
+        elif _KAFKA_START.match(start):
+            self._refuse_kafka()
         else:
             self._state = _State.HTTP
             self._find_upgrade(start)
@@ -255,6 +264,19 @@ class GatewayProtocol(RequestHandler):
         )
         if self.transport is not None:
             self.transport.write(pack_frame(Kind.ERROR, 0, 0, 0, encode_error(error)))
+        self.force_close()
+
+    def _refuse_kafka(self) -> None:
+        """Kafka clients reconnect several times a second, so the warning is rate limited."""
+        self._counts.bad_requests += 1
+        now = self._loop.time()
+        if self.transport is not None and now - self._counts.kafka_warned_at >= _KAFKA_WARNING_SECONDS:
+            self._counts.kafka_warned_at = now
+            _log.warning(
+                "a Kafka client at %s connected to the native port; start the broker with --kafka (kafka.enabled) and "
+                "set bootstrap.servers to the Kafka port (9092 by default)",
+                (self.transport.get_extra_info("peername") or ("an unknown address",))[0],
+            )
         self.force_close()
 
     def _refuse(self, error: FlyqError, status: int) -> None:

@@ -162,6 +162,8 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     is_flag=True,
     help="Disable inter-broker TLS. Anyone who can reach the peer ports can impersonate a broker.",
 )
+@click.option("--kafka", is_flag=True, help="Also accept Kafka clients, on port 9092; brokers on one host count up.")
+@click.option("--kafka-port", "kafka_ports", type=int, multiple=True, metavar="PORT", help="Use this port instead of 9092; give it once, or once per broker. Implies --kafka.")
 @dry_run_option
 @format_option
 def init(
@@ -172,6 +174,8 @@ def init(
     no_security: bool,
     insecure: bool,
     no_peer_tls: bool,
+    kafka: bool,
+    kafka_ports: tuple[int, ...],
     dry_run: bool,
     form: str,
 ) -> None:
@@ -185,6 +189,7 @@ def init(
     Copy each DIR/ID to its machine and run flyq serve -c DIR/ID/flyq.toml. Keep the CA key, DIR/authority.key,
     off the brokers: anyone who has it can issue broker certificates.
     """
+    from flyq.app.config import KAFKA_PORT
     from flyq.app.new_cluster import check_free, make_plan, write_cluster
     from flyq.host.clock import SystemClock
     from flyq.host.os_filesystem import OsFileSystem
@@ -193,7 +198,7 @@ def init(
     if insecure and not no_security:
         raise UsageError("--insecure requires --no-security; pass both or omit --insecure")
     plan = make_plan(
-        wanted, cluster_id, peer_tls=not no_peer_tls, security=not no_security, insecure=insecure, names=names
+        wanted, cluster_id, peer_tls=not no_peer_tls, security=not no_security, insecure=insecure, names=names, kafka_ports=kafka_ports or [KAFKA_PORT] * kafka
     )
     path, fs = os.path.abspath(folder), OsFileSystem()
     check_free(fs, path, plan)
@@ -230,10 +235,14 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
         "security": plan.security,
         "brokers": rows,
     }
+    if plan.kafka_bootstrap_servers:
+        document["kafka_bootstrap_servers"] = plan.kafka_bootstrap_servers
     emit(form, document, rows, columns)
     if form == TABLE:
         made = f"created cluster {plan.cluster_id}; clients use --config {path}/client.toml"
         note("nothing was created" if dry_run else made)
+        if plan.kafka_bootstrap_servers:
+            note(f"Kafka clients: bootstrap.servers={plan.kafka_bootstrap_servers}")
 
 
 @cluster.command("grow", epilog=EXIT_CODES)

@@ -191,7 +191,7 @@ async def test_metadata_that_is_not_strict_cbor(stranger: Stranger, cbor: bytes)
         (apis.PRODUCE, {"partitions": [{"topic_id": 2**63, "partition": 0}]}),
         (apis.FETCH, {"partitions": [{"topic_id": 1, "partition": 0, "offset": -1}]}),
         (apis.FETCH, {"partitions": [{"topic_id": 1, "partition": 0}] * 2001}),
-        (apis.LIST_OFFSETS, {"partitions": [{"topic_id": 1, "partition": 0, "at": -4}]}),
+        (apis.LIST_OFFSETS, {"partitions": [{"topic_id": 1, "partition": 0, "at": -6}]}),
         (apis.DELETE_RECORDS, {"partitions": [{"topic_id": 1, "partition": 0, "before_offset": -2}]}),
         (apis.CREATE_TOPICS, {"topics": [{"name": "a", "replication_factor": -1}]}),
         (apis.CREATE_TOPICS, {"topics": [{"name": "a", "configs": {f"x{n}": "" for n in range(101)}}]}),

@@ -1,0 +1,93 @@
+"""Kafka framing, every request table, and the hand-written Produce and Fetch handlers."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable
+from types import SimpleNamespace
+from typing import Any
+
+from flyq.kafka.api import Api
+from flyq.kafka.apis import APIS
+from flyq.kafka.codec import decode, encode
+from flyq.kafka.framing import KafkaAssembler
+from flyq.kafka.session import Call, Session
+from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
+from flyq.kafka.wire import Reader
+from flyq.model.errors import FlyqError
+from flyq.model.messages import core as m
+from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
+from flyq.records.builder import build_batch
+from flyq.records.message import Message
+from tests.fuzz.target import Target
+from tests.support.kafka_samples import sample, served_versions
+
+_BUFFER = bytearray(RECEIVE_BUFFER)
+_PARTITIONS = [ProducePartition(n, bytes(build_batch([Message(b"value")], 1))) for n in range(2)]
+
+
+def _frames(data: bytes) -> None:
+    budget = ByteBudget()
+    assembler, seen = KafkaAssembler(_BUFFER, budget, max_payload=1 << 20), b""
+    rest = memoryview(data)
+    try:
+        while rest:
+            buffer = assembler.get_buffer()
+            count = min(len(buffer), len(rest), 1 + rest[0])
+            buffer[:count], rest = rest[:count], rest[count:]
+            for frame in assembler.received(count):
+                seen += len(frame.payload).to_bytes(4) + frame.payload
+                budget.give(frame.cost)
+    finally:
+        assembler.close()
+        assert budget.used == 0 and data.startswith(seen)
+
+
+def _table(api: Api, version: int, body: bytes) -> None:
+    flexible = api.is_flexible(version)
+    request = decode(api.request, version, flexible, body)
+    assert decode(api.request, version, flexible, encode(request, version, flexible)) == request
+
+
+def _execute(request: ServiceRequest) -> Reply:
+    message: Any = request.message
+    count = len(message.partitions)
+    if isinstance(message, m.FetchRequest):
+        return Reply(m.FetchResponse([m.FetchResult(size=3)] * count), [b"a", b"bc"] * count)
+    assert sum(partition.size for partition in message.partitions) == len(request.payload)
+    return Reply(m.ProduceResponse([m.ProduceResult()] * count))
+
+
+_BROKER: Any = SimpleNamespace(execute=_execute, topic_id=len, id_of_uuid=sum, registry=SimpleNamespace(meter=None))
+
+
+def _handler(api: Api, version: int, body: bytes) -> None:
+    flexible = api.is_flexible(version)
+    call = Call(Session(_BROKER, Peer()), version, flexible)
+    if response := api.serve(call, Reader(memoryview(bytearray(body)), flexible)):
+        try:
+            decode(api.response, version, flexible, b"".join(response))
+        except FlyqError as error:
+            raise AssertionError("malformed response") from error
+
+
+def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], None]) -> Target:
+    """The first two bytes of an input select the API and version."""
+    choices = [(api, version) for api in apis for version in served_versions(api)]
+    seeds = []
+    for index, (api, version) in enumerate(choices):
+        request = sample(api.request, version, itertools.cycle(range(1, 4)), False)
+        if api.title == "Produce":
+            request = ProduceRequest(topic_data=[ProduceTopic("t", _PARTITIONS)])
+        elif api.title == "Fetch":
+            request.session_epoch = -1
+        seeds.append(index.to_bytes(2) + encode(request, version, api.is_flexible(version)))
+    return Target(name, lambda data: run(*choices[int.from_bytes(data[:2]) % len(choices)], data[2:]), seeds)
+
+
+TARGETS = (
+    Target("kafka-frames", _frames, [(b"\0\0\0\x0a\0\x12" + bytes(8)) * 3]),
+    _target("kafka-tables", APIS.values(), _table),
+    _target("kafka-handlers", (APIS[0], APIS[1]), _handler),
+)
