@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flyq.kafka.api import Api, api
 from flyq.kafka.errors import Code
-from flyq.kafka.handlers import group_admin, group_offsets, groups, metadata, sasl
+from flyq.kafka.handlers import fetch, group_admin, group_offsets, groups, list_offsets, metadata, produce, sasl
 from flyq.kafka.session import Call
 from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
 
@@ -12,6 +12,9 @@ _FAMILIES: tuple[tuple[Api, ...], ...] = (
     group_admin.APIS,
     group_offsets.APIS,
     groups.APIS,
+    produce.APIS,
+    fetch.APIS,
+    list_offsets.APIS,
     metadata.APIS,
     sasl.APIS,
 )

@@ -16,6 +16,7 @@ MAX_STRING = 32_767
 INT16 = struct.Struct(">h")
 INT32 = struct.Struct(">i")
 _TRUNCATED = "the request is truncated"
+_NULL = "a required field is null"
 _SMALL = [bytes((value,)) for value in range(128)]
 
 
@@ -42,7 +43,7 @@ class Reader:
         """Return the next `size` bytes without copying them."""
         piece = self.data[self.at : self.at + size]
         if len(piece) != size:
-            raise MalformedFrame(_TRUNCATED if size >= 0 else "a required field is null")
+            raise MalformedFrame(_TRUNCATED if size >= 0 else _NULL)
         self.at += size
         return piece
 
@@ -86,6 +87,12 @@ class Reader:
         except UnicodeDecodeError:
             raise MalformedFrame("a string is not valid UTF-8") from None
 
+    def name(self) -> str:
+        """Read a string that cannot be null."""
+        if (text := self.string()) is None:
+            raise MalformedFrame(_NULL)
+        return text
+
     def tags(self) -> dict[int, memoryview] | None:
         """Read the tagged fields that end a structure, if there are any."""
         if not self.flexible or not (count := self.varint()):
@@ -99,9 +106,13 @@ class Reader:
             raise FrameTooLarge(f"a request can have at most {MAX_ITEMS} array items")
 
 
-def check_partition_count(reader: Reader) -> None:
+def partition_count(reader: Reader) -> int:
+    """Read the length of a topic's partition array."""
+    if (count := reader.count()) < 0:
+        raise MalformedFrame(_NULL)
     if reader.items > MAX_PARTITIONS:
         raise FrameTooLarge(f"a request can name at most {MAX_PARTITIONS} topics and partitions")
+    return count
 
 
 def pack_varint(value: int) -> bytes:

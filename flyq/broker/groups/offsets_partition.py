@@ -16,7 +16,6 @@ from flyq.replica.waiters import ReadWaiters
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
-from flyq.storage.segment.epochs import LeaderEpochCache
 
 _log = logging.getLogger("flyq.broker")
 
@@ -41,10 +40,6 @@ class OffsetsPartition:
     @property
     def config(self) -> TopicConfig:
         return self.log.config
-
-    @property
-    def leader_epochs(self) -> LeaderEpochCache:
-        return self.log.leader_epochs
 
     @property
     def high_watermark(self) -> int:

@@ -28,8 +28,8 @@ from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.security.validation.isolation import Isolation
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
+from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
-from flyq.storage.segment.epochs import LeaderEpochCache
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
@@ -74,7 +74,7 @@ class ServedPartition(Protocol):
     def leader_epoch(self) -> int: ...
 
     @property
-    def leader_epochs(self) -> LeaderEpochCache: ...
+    def log(self) -> Log: ...
 
     @property
     def high_watermark(self) -> int: ...

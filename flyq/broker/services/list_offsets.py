@@ -57,7 +57,7 @@ class ListOffsetsHandler:
             else:
                 offset, timestamp = await _look_up(partition, query.at)
                 written = offset < partition.log_end_offset
-                epoch = partition.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
+                epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
         except FlyqError as error:
             self._metrics.item_error("list_offsets", error.code)
             fields = refusal(self._context, PartitionId(query.topic_id, query.partition), error)
@@ -103,7 +103,7 @@ def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
     partition.latest_offset()  # raises unless this leader's log is authoritative
     if not 0 <= epoch <= partition.leader_epoch:
         return NO_EPOCH, -1
-    found, end = partition.leader_epochs.end_of(epoch, partition.log_end_offset)
+    found, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)
     return epoch if found < 0 or epoch == partition.leader_epoch else found, end
 
 

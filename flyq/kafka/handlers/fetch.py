@@ -13,7 +13,7 @@ from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code, Overrides, partition_code
 from flyq.kafka.session import Call
 from flyq.kafka.tables import fetch as t
-from flyq.kafka.wire import INT32, Reader, check_partition_count, pack_length
+from flyq.kafka.wire import INT32, Reader, pack_length, partition_count
 from flyq.model import errors as e
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
@@ -59,10 +59,9 @@ def _read_topic(call: Call, reader: Reader) -> _Topic:
     if call.version >= _BY_UUID:
         if (topic_id := call.broker.id_of_uuid(bytes(reader.take(16)))) is None:
             topic_id, error = 0, Code.UNKNOWN_TOPIC_ID
-    elif (topic_id := call.broker.topic_id(name := reader.string() or "")) is None:
+    elif (topic_id := call.broker.topic_id(name := reader.name())) is None:
         topic_id, error = 0, call.missing_topic(name)
-    count = reader.count()
-    check_partition_count(reader)
+    count = partition_count(reader)
     header = bytes(reader.data[start : reader.at])
     rows = _read_rows(reader, _row_layout(call.version), count)
     if call.version < 9:

@@ -12,7 +12,7 @@ from flyq.kafka.api import Api, Body, Result, api, when_replied
 from flyq.kafka.errors import NO_TRANSACTIONS, Code, Overrides, kafka_code
 from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
-from flyq.kafka.wire import INT32, Reader, check_partition_count, pack_length, pack_string
+from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
 from flyq.model import errors as e
 from flyq.model.messages import core as m
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
@@ -58,8 +58,7 @@ def produce(call: Call, reader: Reader) -> Result:
     required = acks or 1
     for _ in range(reader.count()):
         start = reader.at
-        name, count = reader.string() or "", reader.count()
-        check_partition_count(reader)
+        name, count = reader.name(), partition_count(reader)
         topic_id = call.broker.topic_id(name)
         partitions: list[_Write] = []
         topics.append((bytes(reader.data[start : reader.at]), partitions))

@@ -24,7 +24,7 @@ from tests.fuzz.target import Target
 from tests.support.kafka_samples import sample, served_versions
 
 _BUFFER = bytearray(RECEIVE_BUFFER)
-_PARTITIONS = [ProducePartition(n, bytes(build_batch([Message(b"value")], 1))) for n in range(2)]
+_PARTITIONS = [ProducePartition(n, bytes(build_batch([Message(b"value")], now_ms=1))) for n in range(2)]
 
 
 def _frames(data: bytes) -> None:
@@ -87,7 +87,7 @@ def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], Non
 
 
 TARGETS = (
-    Target("kafka-frames", _frames, [(b"\0\0\0\x0a\0\x12" + bytes(8)) * 3]),
-    _target("kafka-tables", APIS.values(), _table),
-    _target("kafka-handlers", (APIS[0], APIS[1]), _handler),
+    Target("kafka_frames", _frames, [(b"\0\0\0\x0a\0\x12" + bytes(8)) * 3]),
+    _target("kafka_tables", APIS.values(), _table),
+    _target("kafka_handlers", (APIS[0], APIS[1]), _handler),
 )

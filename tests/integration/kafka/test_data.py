@@ -155,13 +155,13 @@ async def offsets(raw: RawClient, *timestamps: int) -> list[tuple[int, int, int]
 
 
 async def test_offsets_by_time(broker: Broker, raw: RawClient) -> None:
-    assert await offsets(raw, -3, -2) == [(-1, -1, -1), (0, -1, 0)]
+    assert await offsets(raw, -3, -2) == [(-1, -1, -1), (0, -1, 1)]
     await write(raw, *(batch(b"a", timestamp=NOW + delta) for delta in (1, 900, 3, 70, 70, 2)))
-    assert await offsets(raw, -1, -4, -5, NOW + 901) == [(6, -1, 0), (0, -1, 0), (-1, -1, -1), (-1, -1, -1)]
-    assert await offsets(raw, -3, NOW + 2) == [(1, NOW + 900, 0)] * 2
+    assert await offsets(raw, -1, -4, -5, NOW + 901) == [(6, -1, 1), (0, -1, 1), (-1, -1, -1), (-1, -1, -1)]
+    assert await offsets(raw, -3, NOW + 2) == [(1, NOW + 900, 1)] * 2
     async with flyq.connect(broker.address) as client:
         await client.admin.delete_records({flyq.TopicPartition("t", 0): 2})
-    assert await offsets(raw, -3) == [(3, NOW + 70, 0)]
+    assert await offsets(raw, -3) == [(3, NOW + 70, 1)]
 
 
 async def test_epochs_after_a_restart(broker: Broker, raw: RawClient) -> None:

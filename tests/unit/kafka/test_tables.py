@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import io
 import itertools
-from collections.abc import Iterator
 from types import NoneType
 from typing import Any, get_args, get_origin
 
@@ -17,6 +16,7 @@ from flyq.kafka.api import Api
 from flyq.kafka.apis import APIS
 from flyq.kafka.codec import Message, decode, encode, fields
 from flyq.model.errors import MalformedFrame
+from tests.support.kafka_samples import sample, served_versions
 
 KINDS = {
     "int8": "b", "int16": "h", "error_code": "h", "int32": "i", "timedelta_i32": "i", "int64": "q",
@@ -51,23 +51,9 @@ def compare(ours: type[Message], version: int, theirs: Any) -> None:
             compare(kind, version, hint)
 
 
-def sample(kind: Any, version: int, numbers: Iterator[int], nulls: bool) -> Any:
-    if isinstance(kind, list):
-        return [sample(kind[0], version, numbers, nulls) for _ in range(2)]
-    if isinstance(kind, type) and issubclass(kind, Message):
-        values = {
-            field.name: None if nulls and field.nullable else sample(field.kind, version, numbers, nulls)
-            for field in fields(kind, version)
-        }
-        return kind(**values)
-    n = next(numbers)
-    return {str: "é" * n, bytes: b"\xff" * n, "16s": bytes([n]) * 16, "?": True, "q": n * 1000}.get(kind, n)
-
-
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.title)
 def test_messages_match_the_oracle(api: Api) -> None:
-    first = 3 if api.title == "Produce" else api.versions[0]  # lower versions are only advertised
-    for version in range(first, api.versions[1] + 1):
+    for version in served_versions(api):
         flexible = api.is_flexible(version)
         for ours, load in ((api.request, load_request_schema), (api.response, load_response_schema)):
             theirs = load(api.key, version)

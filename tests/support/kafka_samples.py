@@ -1,0 +1,26 @@
+"""Kafka messages with a value in every field."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from flyq.kafka.api import Api
+from flyq.kafka.codec import Message, fields
+
+
+def served_versions(api: Api) -> range:
+    return range(3 if api.title == "Produce" else api.versions[0], api.versions[1] + 1)
+
+
+def sample(kind: Any, version: int, numbers: Iterator[int], nulls: bool) -> Any:
+    if isinstance(kind, list):
+        return [sample(kind[0], version, numbers, nulls) for _ in range(2)]
+    if isinstance(kind, type) and issubclass(kind, Message):
+        values = {
+            field.name: None if nulls and field.nullable else sample(field.kind, version, numbers, nulls)
+            for field in fields(kind, version)
+        }
+        return kind(**values)
+    n = next(numbers)
+    return {str: "é" * n, bytes: b"\xff" * n, "16s": bytes([n]) * 16, "?": True, "q": n * 1000}.get(kind, n)
