@@ -24,7 +24,7 @@ Brokers = FlyqServer | FlyqCluster | System
 
 MAX_RECORDS = 8 * GIB // 320
 """Limits a run to about 8 GiB over all replicas."""
-GRACE_SECONDS = 45
+GRACE_SECONDS = 30
 """How much longer than its run a client process may take."""
 
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 from flyq.broker.services.context import LogContext, Read, ServedPartition
@@ -25,6 +26,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
 from flyq.model.messages.core import NO_EPOCH, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.model.request import Reply, ServiceRequest
+from flyq.net.eager_future import EagerFuture
 
 _API = "fetch"
 _PRESSED = 64 * KIB
@@ -111,7 +113,8 @@ class FetchHandler:
 
     def found(self, wanted: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
         """The result of a partition that could be read."""
-        self._metrics.topic(partition.topic).sent_bytes.value += size
+        if size:
+            self._metrics.topic(partition.topic).sent_bytes.value += size
         return FetchResult(
             topic_id=wanted.topic_id,
             partition=wanted.partition,
@@ -131,8 +134,7 @@ class FetchHandler:
 
     def partition(self, wanted: FetchPartition) -> ServedPartition:
         """Raises as `PartitionManager.get`."""
-        partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
-        return partition
+        return self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
 
 
 async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply:
@@ -164,7 +166,7 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
 class _Slot:
     """One partition of a fetch: where it is read next, and what was read so far."""
 
-    __slots__ = ("error", "next_offset", "partition", "pieces", "size", "wanted")
+    __slots__ = ("error", "idle", "next_offset", "partition", "pieces", "size", "wanted")
 
     def __init__(self, wanted: FetchPartition) -> None:
         self.wanted = wanted
@@ -172,6 +174,8 @@ class _Slot:
         self.next_offset = wanted.offset
         self.pieces: list[Buffer] = []
         self.size = 0
+        self.idle = False
+        """The partition has not changed since the fetch began to sleep."""
         self.error: FlyqError | None = None
 
 
@@ -186,7 +190,7 @@ class WaitingFetch:
         self._max_bytes = max_bytes
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
         self._loop = asyncio.get_running_loop()
-        self._reply: asyncio.Future[Reply | None] = self._loop.create_future()
+        self._reply: EagerFuture[Reply | None] = EagerFuture(loop=self._loop)
         self._total = 0
         self._dropped = False  # what was read before sleeping is no longer here ...
         self._final = False  # ... and is being read again, to be answered
@@ -252,6 +256,8 @@ class WaitingFetch:
             if self._total >= self._max_bytes and self._total:
                 break
             slot = self._slots[at]
+            if slot.idle:
+                continue
             try:
                 result = self._read(slot)
             except FlyqError as error:
@@ -289,7 +295,7 @@ class WaitingFetch:
             return
         error = None if done.cancelled() else done.exception()
         if error is not None and not isinstance(error, FlyqError):
-            self._reply.set_exception(error)
+            self._reply.fail(error)
             return
         if error is not None:
             self._fail(self._slots[at], error)
@@ -304,7 +310,7 @@ class WaitingFetch:
         except Exception as error:
             if self._reply.done():
                 raise
-            self._reply.set_exception(error)
+            self._reply.fail(error)
 
     def _take(self, slot: _Slot, result: Read) -> None:
         size = len(result.data)
@@ -326,18 +332,24 @@ class WaitingFetch:
     # -- sleeping -----------------------------------------------------------------------------------------
 
     def _answer_or_sleep(self) -> None:
+        ready = self._final or self._failed or self._over or (self._total and self._total >= self._min_bytes)
         # a slot that is full would wake us at once, for nothing
-        watched = [slot for slot in self._slots if not slot.size or self._room(slot) > 0]
-        if self._final or not watched or self._failed or self._over or (self._total and self._total >= self._min_bytes):
+        if ready or not (watched := [slot for slot in self._slots if not slot.size or self._room(slot) > 0]):
             self._answer()
             return
+        self._cancel_watches()  # here or in `_clean_up`, so that it does not delay the response
         for slot in watched:
             assert slot.partition is not None  # else it failed
-            self._watches.append(slot.partition.when_readable(slot.next_offset, self._wake))
+            slot.idle = True
+            self._watches.append(slot.partition.when_readable(slot.next_offset, partial(self._changed, slot)))
         for slot in self._slots:
             if slot.pieces:
                 slot.pieces = []
                 self._dropped = True
+
+    def _changed(self, slot: _Slot) -> None:
+        slot.idle = False
+        self._wake()
 
     def _wake(self) -> None:
         """A high watermark moved, a partition closed, or the time is over: one read for all that happens meanwhile."""
@@ -353,7 +365,6 @@ class WaitingFetch:
         if self._handler.is_pressed():
             self.answer_empty()
             return 0
-        self._cancel_watches()
         before = self._total
         self._go_on(0)
         return self._total - before if self._total >= before else self._total
@@ -387,7 +398,7 @@ class WaitingFetch:
             # what was read before a failure is good; the failure shows at the next fetch
             results.append(self._handler.found(slot.wanted, slot.partition, slot.size))
             payload.extend(slot.pieces)
-        self._reply.set_result(Reply(FetchResponse(results), payload))
+        self._reply.settle(Reply(FetchResponse(results), payload))
 
     def _read_again_from_the_start(self) -> None:
         """A sleeper holds no data, only its size: now that it is enough, it is read as a whole."""
@@ -399,7 +410,7 @@ class WaitingFetch:
     def _forget_read(self) -> None:
         self._total = self._converted = 0
         for slot in self._slots:
-            slot.size, slot.next_offset, slot.pieces = 0, slot.wanted.offset, []
+            slot.size, slot.next_offset, slot.pieces, slot.idle = 0, slot.wanted.offset, [], False
 
     def _cancel_watches(self) -> None:
         for watch in self._watches:

@@ -58,15 +58,14 @@ class ProduceHandler:
         """Errors of single partitions are in the reply; `InvalidRequest` when sizes and payload disagree."""
         message = cast(ProduceRequest, request.message)
         partitions, payload, acks = message.partitions, request.payload, message.acks
-        if sum([p.size for p in partitions]) != len(payload):
-            raise InvalidRequest(
-                f"the sizes of the partitions add up to {sum(p.size for p in partitions)} bytes, "
-                f"the payload has {len(payload)}"
-            )
         who = request.peer.principal
-        if len(partitions) == 1:
-            outcomes = [self._append(partitions[0], payload, acks, who, message.format)]
+        if len(partitions) == 1 and partitions[0].size == len(payload):
+            first = self._append(partitions[0], payload, acks, who, message.format)
+            if acks and request.stages is None and not isinstance(first, asyncio.Future):
+                return Reply(ProduceResponse([self._result(partitions[0], first)]))
+            outcomes = [first]
         else:
+            check_sizes(message, payload)
             outcomes, at = [], 0
             for partition in partitions:
                 outcomes.append(self._append(partition, payload[at : at + partition.size], acks, who, message.format))
@@ -101,7 +100,7 @@ class ProduceHandler:
     ) -> _PendingT | FlyqError:
         """Append, or say why not: one partition's error does not touch the others. `who`: a principal."""
         try:
-            partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
+            partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
             if partition.topic.startswith(INTERNAL_PREFIX):
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
@@ -111,7 +110,7 @@ class ProduceHandler:
             check_owner(batches, who, self._context.image())
             if (
                 _is_looked_into(config)
-                or partition.id in self._turns
+                or (self._turns and partition.id in self._turns)
                 or (magic == MAGIC_KAFKA and (not self._kafka_level.is_active or _needs_repair(batches)))
             ):
                 return self._append_checked(partition, data, batches, acks, wanted.leader_epoch)
@@ -259,8 +258,7 @@ class ProduceHandler:
         outcomes: list[_PendingT | FlyqError],
         settled: asyncio.Future[None] | None = None,
     ) -> Reply:
-        results = [self._result(p, o) for p, o in zip(partitions, outcomes, strict=True)]
-        return Reply(ProduceResponse(results), (), settled)
+        return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), settled)
 
     def _result(self, wanted: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
         if isinstance(outcome, asyncio.Future):

@@ -202,3 +202,20 @@ async def test_backwards_at_once_what_stands_before(world: Any, partition: Any, 
     world.allowance = 64 * 1024
     (refused,) = (await fetch(wanted(3), backwards=True)).message.partitions
     assert refused.error == BrokerBusy.code
+
+
+async def test_a_wakeup_reads_only_the_partitions_that_changed(make_partition: Any, fetch: Any) -> None:
+    quiet, busy = make_partition(1, 0), make_partition(1, 1)
+    future = fetch(wanted(0, 0), wanted(0, 1), max_wait_ms=10_000)
+    quiet.read = None  # calling it would fail the fetch
+    busy.append(b"new")
+    assert [result.size for result in (await future).message.partitions] == [0, 3]
+
+
+async def test_min_bytes_includes_partitions_that_changed_earlier(make_partition: Any, fetch: Any) -> None:
+    partitions = [make_partition(1, number) for number in range(3)]
+    future = fetch(*[wanted(0, number) for number in range(3)], min_bytes=3, max_wait_ms=10_000)
+    for number in (2, 0, 1):
+        partitions[number].append(b"%d" % number)
+        await turns()
+    assert b"".join((await future).payload) == b"012"
