@@ -81,6 +81,19 @@ def test_codecs_and_acks(flyq: Flyq, topic: str, codec: str, acks: str) -> None:
     assert flyq("consume", topic, "-o", "start", "-e").out == (b"x" * 500 + b"\n") * 20
 
 
+@pytest.mark.parametrize("where", ["producer", "topic"])
+def test_a_kafka_partitioner(flyq: Flyq, topic: str, where: str) -> None:
+    name = topic + "-keys"
+    configs = ("-c", "partitioner=kafka-crc32") if where == "topic" else ()
+    assert flyq("admin", "topics", "create", name, "--partitions", 6, *configs).code == 0
+    options = () if configs else ("--partitioner", "kafka-crc32")
+    line = b'{"key": "123456789", "value": "v", "timestamp": -1}\n'
+    assert flyq("produce", name, "-f", "json", *options, stdin=line).code == 0
+    record = json.loads(flyq("consume", name, "-o", "start", "-e", "-f", "json").out)
+    assert record["partition"] == 0xCBF43926 % 6
+    assert record["timestamp"] > 0
+
+
 def test_nulls(flyq: Flyq, topic: str) -> None:
     flyq("produce", topic, "-K", ":", "-Z", "-p", 0, stdin=b"gone:\n:\n")
     lines = flyq("consume", topic, "-o", "start", "-e", "-f", "json").out.splitlines()
