@@ -123,9 +123,9 @@ def python_murmur2(key: bytes) -> int:
 
 
 if accelerator.ENABLED:
-    from flyq.client._murmur2 import murmur2
-else:
-    murmur2 = python_murmur2
+    from flyq.client import _murmur2
+
+murmur2 = _murmur2.murmur2 if accelerator.ENABLED else python_murmur2
 
 
 class KafkaKeyHash(StickyKeyHash):
