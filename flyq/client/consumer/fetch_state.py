@@ -12,7 +12,7 @@ Batches cover the log contiguously, so a gap between them is reported as corrupt
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -33,6 +33,10 @@ ready to be fetched while it waits for data of the rest."""
 _NEVER = float("inf")
 _RUN_BYTES = MIB
 """Consecutive batches are buffered together, and freed together, up to this size."""
+_FEW_PARTITIONS = 32
+"""A request for up to this many partitions always names them all."""
+_CAUGHT_UP_INTERVAL = 0.1
+"""Seconds between fetches of caught-up partitions while the backlog of others fills every response."""
 
 Leaders = Callable[[TopicPartition], PartitionView | None]
 
@@ -133,6 +137,9 @@ class PartitionState:
         return {"topic": self.tp.topic, "partition": self.tp.partition}
 
 
+_Routed = tuple[PartitionState, PartitionView]
+
+
 class FetchEntry(NamedTuple):
     """A partition of an in-flight fetch, with its generation when the fetch was sent."""
 
@@ -143,6 +150,8 @@ class FetchEntry(NamedTuple):
 class FetchPlan(NamedTuple):
     request: FetchRequest
     tickets: list[FetchEntry]
+    trimmed: bool = False
+    """Whether partitions were left for the next request."""
 
 
 class FetchState:
@@ -154,6 +163,10 @@ class FetchState:
         self._settings = settings
         self._backoff = backoff
         self._fetches: dict[int, int] = {}
+        self._trimmed: set[int] = set()
+        """Brokers with a trimmed request in flight."""
+        self._caught_up_due: dict[int, float] = {}
+        self._bytes_per_offset = 0.0
         self._turns: deque[PartitionState] = deque()
 
     def assign(self, wanted: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
@@ -195,27 +208,35 @@ class FetchState:
 
     # -- fetching -----------------------------------------------------------------------------------------
 
-    def wanted(self, now: float, leader: Leaders) -> dict[int, FetchPlan]:
-        """What should be fetched now: at most one request for each broker."""
+    def wanted(
+        self, now: float, leader: Leaders, leaderless: list[PartitionState] | None = None
+    ) -> dict[int, FetchPlan]:
+        """Plan at most one request for each broker. Partitions that lack only a leader are added to `leaderless`."""
         excess = self.buffered - self._settings.prefetch_bytes
         if excess >= 0 and not self._can_give_way(excess):
             return {}
-        by_broker: dict[int, list[tuple[PartitionState, PartitionView]]] = {}
+        most = self._settings.max_partition_fetch_bytes
+        by_broker: dict[int, list[_Routed]] = defaultdict(list)
         for state in self.partitions.values():
-            if self._is_wanted(state, now):
-                view = leader(state.tp)
-                if view is not None and view.leader is not None:
-                    by_broker.setdefault(view.leader, []).append((state, view))
+            if state.in_flight or state.paused or state.buffered >= most:
+                continue
+            if state.fetch_from < 0 or state.error is not None or state.retry_at > now:
+                continue
+            view = leader(state.tp)
+            if view is not None and view.leader is not None:
+                by_broker[view.leader].append((state, view))
+            elif leaderless is not None:
+                leaderless.append(state)
         plans = {
-            broker: self._plan(states[:MAX_PARTITIONS_PER_REQUEST], self._fetches.get(broker, 0))
+            broker: self._plan(broker, states, now)
             for broker, states in by_broker.items()
-            if self._has_place(broker, states, leader)
+            if broker not in self._trimmed and self._has_place(broker, states, leader)
         }
         if plans and excess >= 0:
             self._give_way()
         return plans
 
-    def _has_place(self, broker: int, states: Sequence[tuple[PartitionState, PartitionView]], leader: Leaders) -> bool:
+    def _has_place(self, broker: int, states: Sequence[_Routed], leader: Leaders) -> bool:
         """May a request for these go out? One that would wait for records does not take the last place from a partition
         that needs it as soon as its buffer has room: they go with the next request."""
         free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
@@ -237,26 +258,33 @@ class FetchState:
                 return
             self.read_again(state)
 
-    def leaderless(self, now: float, leader: Leaders) -> list[PartitionState]:
-        return [
-            state
-            for state in self.partitions.values()
-            if self._is_wanted(state, now) and ((view := leader(state.tp)) is None or view.leader is None)
-        ]
+    def _trim(self, broker: int, states: Sequence[_Routed], room: int, now: float) -> Sequence[_Routed]:
+        """Leave out partitions that would get no data because the known backlog of others fills the response."""
+        most, expected = self._settings.max_partition_fetch_bytes, 0.0
+        chosen: list[_Routed] = []
+        for state, view in states:
+            if (backlog := state.high_watermark - state.fetch_from) > 0:
+                chosen.append((state, view))
+                expected += min(backlog * self._bytes_per_offset, most)
+                if expected >= 2 * room:  # the estimate may be too high
+                    break
+        else:
+            return states
+        if now < self._caught_up_due.get(broker, 0.0):
+            return chosen
+        self._caught_up_due[broker] = now + _CAUGHT_UP_INTERVAL
+        caught_up = [routed for routed in states if routed[0].fetch_from >= routed[0].high_watermark]
+        return caught_up + chosen if len(caught_up) + len(chosen) <= MAX_PARTITIONS_PER_REQUEST else states
 
-    def _is_wanted(self, state: PartitionState, now: float) -> bool:
-        return (
-            not state.in_flight
-            and not state.paused
-            and state.fetch_from >= 0
-            and state.error is None
-            and state.retry_at <= now
-            and state.buffered < self._settings.max_partition_fetch_bytes
-        )
-
-    def _plan(self, states: Sequence[tuple[PartitionState, PartitionView]], in_progress: int) -> FetchPlan:
+    def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
         settings = self._settings
-        room = settings.fetch_max_bytes if not in_progress else settings.fetch_max_bytes // 4
+        room = settings.fetch_max_bytes // 4
+        if not self._fetches.get(broker):
+            # A response needs twice its size while its partitions are copied out.
+            room = max(room, min(settings.fetch_max_bytes, (settings.prefetch_bytes - self.buffered) // 2))
+        states = candidates if len(candidates) <= _FEW_PARTITIONS else self._trim(broker, candidates, room, now)
+        trimmed = len(states) < len(candidates)
+        states = states[:MAX_PARTITIONS_PER_REQUEST]
         partitions = [
             FetchPartition(
                 state.topic_id, state.tp.partition, state.fetch_from, settings.max_partition_fetch_bytes,
@@ -266,16 +294,20 @@ class FetchState:
         ]  # fmt: skip
         # the broker fills in order: who was served last time stands at the end next time
         request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
-        return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states])
+        return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
     def started(self, broker: int, plan: FetchPlan) -> None:
         self._fetches[broker] = self._fetches.get(broker, 0) + 1
+        if plan.trimmed:
+            self._trimmed.add(broker)
         for ticket in plan.tickets:
             ticket.state.in_flight += 1
 
     def finished(self, broker: int, plan: FetchPlan) -> None:
         """It was answered or has failed; to be called before `received` or `failed`."""
         self._fetches[broker] -= 1
+        if plan.trimmed:
+            self._trimmed.discard(broker)
         for state, generation in plan.tickets:
             if state.generation == generation:
                 state.in_flight -= 1
@@ -340,6 +372,7 @@ class FetchState:
         state.ready.append(piece if len(data) * 4 >= frame_size else memoryview(bytes(piece)))
         state.buffered += size
         self.buffered += size
+        self._bytes_per_offset = size / (next_offset - header.base_offset)
         state.fetch_from = next_offset
         state.last_epoch = header.leader_epoch
         state.skip_to = -1
@@ -373,10 +406,9 @@ class FetchState:
 
     def next_ready(self) -> PartitionState | None:
         """The partition whose turn it is, of those that have a batch (or an error) to hand out."""
-        for _ in range(len(self._turns)):
-            state = self._turns[0]
-            self._turns.rotate(-1)
-            if not state.paused and (state.ready or state.error is not None):
+        for skipped, state in enumerate(self._turns, 1):
+            if (state.ready or state.error is not None) and not state.paused:
+                self._turns.rotate(-skipped)
                 return state
         return None
 

@@ -152,9 +152,8 @@ class Fetcher:
             del self._fetches[fetch]
             fetch.connection.abort()  # its calls end with ConnectionLost
         self._suspect(now)
-        for state in self.state.leaderless(now, self._leader):
-            self._put_off_leaderless(state, now)
-        for broker, plan in self.state.wanted(now, self._leader).items():
+        leaderless: list[PartitionState] = []
+        for broker, plan in self.state.wanted(now, self._leader, leaderless).items():
             connection = self._cluster.ready_connection(broker)
             if connection is None:
                 self._open(broker, plan.tickets)
@@ -163,6 +162,8 @@ class Fetcher:
                     ticket.state.retry_at = connection.throttled_until
             else:
                 self._start(broker, connection, plan, now)
+        for state in leaderless:
+            self._put_off_leaderless(state, now)
         self._set_timer(now)
 
     def _put_off_leaderless(self, state: PartitionState, now: float) -> None:

@@ -32,7 +32,7 @@ from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
-from flyq.host.clock import stopwatch
+from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
 
 _LOOK_AGAIN = 0.05
@@ -266,7 +266,7 @@ class Runner:
         self._loop.call_soon(self._after_pass)  # runs before a suspended handler can resume
         if not self._scheduler.has_room or self._stopping.is_set():
             return
-        self._pass = current = _Pass(self._session.now(), stopwatch() + _PASS_SECONDS)
+        self._pass = current = _Pass(self._session.now(), boot_time() + _PASS_SECONDS)
         if not self._since and self._session.membership is not None:
             self._session.membership.is_busy(current.since)
         failure = None
@@ -288,9 +288,15 @@ class Runner:
         handler, session, scheduler = self._handler, self._session, self._scheduler
         others_running, task = scheduler.at_work, asyncio.current_task()
         assert task is not None
+        # Until a handler suspends, only the time and the heartbeat thread's view can change ownership (O3).
+        membership, context = session.membership, self._context
+        view = None if membership is None else membership.view
+        deadline = current.deadline if view is None else min(current.deadline, view.until)
+        if tracker is not owned.tracker or not session.may_hand_out(owned):
+            self._queue_backlog()
+            return False
         while records:
-            if tracker is not owned.tracker or not session.may_hand_out(owned):
-                self._queue_backlog()
+            if boot_time() >= deadline or (membership is not None and membership.view is not view):
                 return False
             record = records.popleft()
             if others_running and (order_key := self._order_key(record)) in scheduler:
@@ -310,8 +316,8 @@ class Runner:
             current.finished += 1
             owned.at_work -= 1
             tracker.finished(record.offset, record.leader_epoch)
-            # The next handler must not inherit a cancellation or context variables.
-            if stopwatch() >= current.deadline or task.cancelling() or not _is_current(self._context):
+            # The handler may have called seek, cancelled this task or set a context variable.
+            if tracker is not owned.tracker or task.cancelling() or not _is_current(context):
                 return False
         return True
 

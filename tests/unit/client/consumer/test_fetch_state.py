@@ -286,9 +286,11 @@ def test_leaderless_partitions_are_told_apart() -> None:
     def only_b(tp: TopicPartition) -> PartitionView | None:
         return leader(tp) if tp == B else PartitionView(None, 4)
 
-    assert [s.tp for s in fetch.leaderless(0.0, only_b)] == [A]
-    assert [t.state.tp for t in fetch.wanted(0.0, only_b)[1].tickets] == [B]
-    assert len(fetch.leaderless(0.0, lambda tp: None)) == 2
+    leaderless: list[PartitionState] = []
+    assert [t.state.tp for t in fetch.wanted(0.0, only_b, leaderless)[1].tickets] == [B]
+    assert [state.tp for state in leaderless] == [A]
+    leaderless.clear()
+    assert fetch.wanted(0.0, lambda tp: None, leaderless) == {} and len(leaderless) == 2
 
 
 def test_assign_keeps_what_stays_and_forgets_what_goes() -> None:
@@ -372,3 +374,25 @@ def test_a_run_counts_as_buffered_until_its_memory_is_freed(setting: str) -> Non
     answer(fetch, start(fetch), batch(0, 1, 600) + batch(1, 1, 600))
     assert not fetch.take(state_of(fetch), size) and fetch.buffered == 2 * size
     assert fetch.take(state_of(fetch), size) and fetch.buffered == 0
+
+
+def test_requests_are_trimmed_to_the_backlog_without_starving_any_partition() -> None:
+    fetch = machine(*[TopicPartition("t", number) for number in range(50)], fetch_max_bytes=10_000)
+    answer(fetch, start(fetch), batch(0, 99, 100), *[b""] * 49)  # A has caught up
+    polled_at = []
+    for step in range(49):
+        plan = start(fetch, now := step / 16)
+        asked = [ticket.state.tp for ticket in plan.tickets]
+        assert len(asked) <= 4 and fetch.wanted(now, leader) == {}
+        polled_at += [step] * (A in asked)
+        served = next(tp for tp in asked if tp != A)
+        answer(fetch, plan, *[batch(0, 2, 100) if tp == served else b"" for tp in asked])
+    assert all(state.ready for state in fetch.partitions.values())
+    assert polled_at == list(range(0, 49, 2))
+
+
+def test_a_filling_buffer_gets_smaller_responses() -> None:
+    fetch = machine(fetch_max_bytes=16_000, prefetch_bytes=32_000)
+    plan = start(fetch)
+    answer(fetch, plan, batch(0, 1, 30_000))
+    assert (plan.request.max_bytes, start(fetch).request.max_bytes) == (16_000, 4_000)
