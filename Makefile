@@ -7,6 +7,7 @@
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
 #   make fuzz             fuzz the parsers with Atheris                          SECONDS=60 or INPUTS=n
+#   make fuzz-asan        fuzz the compiled modules under AddressSanitizer       SECONDS=60 or INPUTS=n
 #   make chaos            inject faults into three brokers under load            MINUTES=10 SEED=
 #   make powercut         cut the whole cluster's power repeatedly               CUTS=50
 #   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
@@ -41,7 +42,7 @@ BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow lint sim sim-mutants planted fuzz chaos powercut corrupt bench bench-compare failover soak clean
+.PHONY: demo test test-slow lint sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -75,6 +76,9 @@ planted: $(VENV)/.installed-test
 
 fuzz: $(VENV)/.installed-fuzz
 	$(PY) -m tests.fuzz.run $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+fuzz-asan: $(VENV)/.installed-test
+	$(PY) -m tests.fuzz.asan $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
 chaos: $(VENV)/.installed-test
 	$(PY) -m tests.chaos chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -35,6 +36,11 @@ class Target(NamedTuple):
     allowed: tuple[type[Exception], ...] = (FlyqError,)
     seal: Callable[[bytes], bytes] | None = None
     tree: Tree | None = None
+
+
+def exact(data: bytes) -> memoryview:
+    """Copy `data` to a block of exactly its size. The terminator of `bytes` would hide an over-read by one byte."""
+    return memoryview(array("B", data)[:])
 
 
 def seal_end(data: bytes) -> bytes:

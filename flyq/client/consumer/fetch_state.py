@@ -21,7 +21,7 @@ from flyq.client.retry import Backoff
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB, UNSENT_BYTE_BUDGET
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResult
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
@@ -261,12 +261,13 @@ class FetchState:
     def _trim(self, broker: int, states: Sequence[_Routed], room: int, now: float) -> Sequence[_Routed]:
         """Leave out partitions that would get no data because the known backlog of others fills the response."""
         most, expected = self._settings.max_partition_fetch_bytes, 0.0
+        enough = min(2 * room, UNSENT_BYTE_BUDGET)  # more than a broker sends, since the estimate may be too high
         chosen: list[_Routed] = []
         for state, view in states:
             if (backlog := state.high_watermark - state.fetch_from) > 0:
                 chosen.append((state, view))
                 expected += min(backlog * self._bytes_per_offset, most)
-                if expected >= 2 * room:  # the estimate may be too high
+                if expected >= enough:
                     break
         else:
             return states
@@ -278,10 +279,7 @@ class FetchState:
 
     def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
         settings = self._settings
-        room = settings.fetch_max_bytes // 4
-        if not self._fetches.get(broker):
-            # A response needs twice its size while its partitions are copied out.
-            room = max(room, min(settings.fetch_max_bytes, (settings.prefetch_bytes - self.buffered) // 2))
+        room = settings.fetch_max_bytes // (4 if self._fetches.get(broker) else 1)
         states = candidates if len(candidates) <= _FEW_PARTITIONS else self._trim(broker, candidates, room, now)
         trimmed = len(states) < len(candidates)
         states = states[:MAX_PARTITIONS_PER_REQUEST]
@@ -368,8 +366,8 @@ class FetchState:
             more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch, False)
             size += more
         piece = data[at : at + size]
-        # a small piece of a large answer would keep all of that in memory
-        state.ready.append(piece if len(data) * 4 >= frame_size else memoryview(bytes(piece)))
+        # A slice would keep the whole response in memory.
+        state.ready.append(piece if size * 8 >= frame_size * 7 else memoryview(bytes(piece)))
         state.buffered += size
         self.buffered += size
         self._bytes_per_offset = size / (next_offset - header.base_offset)

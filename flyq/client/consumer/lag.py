@@ -173,7 +173,8 @@ def _first(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | Non
             batch = data[position : position + header.size]
             check(batch, header, check_crc=True, max_decompressed=_LARGEST_INFLATED)
             for record in to_records(tp.topic, tp.partition, batch, header, offset):
-                return record.timestamp, behind
+                # Kafka producers may omit the timestamp.
+                return (record.timestamp if record.timestamp >= 0 else header.max_timestamp), behind
             behind = max(behind, header.next_offset)
     except (CorruptBatch, UnsupportedCodec):
         return None, offset

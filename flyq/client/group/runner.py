@@ -269,17 +269,17 @@ class Runner:
         self._pass = current = _Pass(self._session.now(), boot_time() + _PASS_SECONDS)
         if not self._since and self._session.membership is not None:
             self._session.membership.is_busy(current.since)
-        failure = None
+        failures: list[BaseException] = []
         try:
             while self._backlog and await self._call_handlers(current, *self._backlog[0]):
                 self._backlog.popleft()
         except BaseException as error:
             if current.running is None:
                 raise
-            failure = error
+            failures.append(error)
         self._end_pass()
         if (item := current.registered) is not None:
-            await self._handle(self._order_key(item.record), item, partial(_replay, failure))
+            await self._handle(self._order_key(item.record), item, partial(_replay, failures))
 
     async def _call_handlers(
         self, current: _Pass, owned: AssignedPartition, tracker: CommitTracker, records: deque[ConsumerRecord]
@@ -488,9 +488,9 @@ class Runner:
             membership.is_busy(oldest)
 
 
-async def _replay(failure: BaseException | None, record: ConsumerRecord) -> None:
-    if failure is not None:
-        raise failure
+async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None:
+    if failures:
+        raise failures.pop()  # a remaining reference would form a cycle with the traceback
 
 
 def _is_current(context: Context) -> bool:

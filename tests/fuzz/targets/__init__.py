@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.fuzz.target import Target
 from tests.fuzz.targets import (
+    compiled,
     kafka_records,
     metadata,
     peers,
@@ -21,6 +22,7 @@ TARGETS: tuple[Target, ...] = (
     *text.TARGETS,
     *records.TARGETS,
     *kafka_records.TARGETS,
+    *compiled.TARGETS,
     *protocol.TARGETS,
     *peers.TARGETS,
     *metadata.TARGETS,

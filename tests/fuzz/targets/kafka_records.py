@@ -13,7 +13,7 @@ from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, check_batch, pa
 from flyq.records.reader import decode_columns, decode_records, read_records
 from flyq.records.rewrite import thin_batch
 from flyq.records.validation import check_produced, repair_timestamps
-from tests.fuzz.target import Target
+from tests.fuzz.target import Target, exact
 from tests.fuzz.targets.records import batches, seal_batches
 
 if accelerator.ENABLED:
@@ -58,7 +58,7 @@ def transcoded(data: bytes) -> None:
     """The input is a record count, a last offset delta and a body. Compiled results must equal those of Python."""
     if len(data) < 2:
         return
-    count, last, body = data[0], data[1], data[2:]
+    count, last, body = data[0], data[1], exact(data[2:])
     native = _transcode.to_native(body, count, last, 0) if accelerator.ENABLED else None
     kafka = _transcode.to_kafka(body, count, last, 0) if accelerator.ENABLED else None
     try:

@@ -1,6 +1,7 @@
 """The runner keeps order and commits no unfinished record, however it stops, fails or loses its partition.
 
-The real runner works on one partition of a scripted group. Handlers end only when the script says so.
+The real runner works on one partition of a scripted group. Handlers of lowercase keys return without suspending; the
+others end only when the script says so.
 """
 
 from __future__ import annotations
@@ -35,8 +36,9 @@ class Group:
     membership = rebalance = None
 
     def __init__(self, keys: str, ordering: str, concurrency: int, shutdown: float) -> None:
-        self.log = [ConsumerRecord("t", 0, n, 0, key.encode(), b"") for n, key in enumerate(keys)]
-        self.lanes = keys if ordering == "key" else "p" * len(keys)
+        self.log = [ConsumerRecord("t", 0, n, 0, key.upper().encode(), b"") for n, key in enumerate(keys)]
+        self.keys = keys
+        self.lanes = keys.upper() if ordering == "key" else "p" * len(keys)
         retry = ScriptedRetry(attempts=3, on=(OSError,))
         self.settings = RunSettings(concurrency, ordering, retry, None, shutdown, False)
         self.assignments = AssignmentState()
@@ -99,7 +101,12 @@ class Group:
             self.violations.append(f"{record.offset} ran beside another record of its lane")
         if not self.has_session:
             self.violations.append(f"{record.offset} started without a session")
-        await self.work(record)
+        if len(self.in_flight) >= self.settings.concurrency:
+            self.violations.append(f"{record.offset} exceeded the concurrency")
+        if self.keys[record.offset].islower():
+            self.finished.add(record.offset)
+        else:
+            await self.work(record)
 
     async def dead_letter(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
         if not isinstance(error, KeyError):
@@ -159,7 +166,7 @@ class Group:
         assert not self.violations
 
     async def settle(self) -> None:
-        for _ in range(30):
+        for _ in range(40):
             await asyncio.sleep(0)
         await self.commit_due()
 
@@ -177,7 +184,7 @@ ACTIONS = [*["finish"] * 4, *ERRORS, "stop", "close now", "cancel", "revoke", "e
 
 @settings(max_examples=400, deadline=None)
 @given(
-    keys=st.text("ABC", min_size=3, max_size=10),
+    keys=st.text("ABC", min_size=3, max_size=10) | st.text("ABCabc", min_size=3, max_size=10),
     ordering=st.sampled_from(["key", "key", "partition"]),
     concurrency=st.integers(1, 4),
     shutdown=st.sampled_from([0.0, 3600.0]),

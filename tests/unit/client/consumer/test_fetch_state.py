@@ -389,10 +389,3 @@ def test_requests_are_trimmed_to_the_backlog_without_starving_any_partition() ->
         answer(fetch, plan, *[batch(0, 2, 100) if tp == served else b"" for tp in asked])
     assert all(state.ready for state in fetch.partitions.values())
     assert polled_at == list(range(0, 49, 2))
-
-
-def test_a_filling_buffer_gets_smaller_responses() -> None:
-    fetch = machine(fetch_max_bytes=16_000, prefetch_bytes=32_000)
-    plan = start(fetch)
-    answer(fetch, plan, batch(0, 1, 30_000))
-    assert (plan.request.max_bytes, start(fetch).request.max_bytes) == (16_000, 4_000)

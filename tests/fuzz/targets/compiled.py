@@ -1,0 +1,61 @@
+"""Compiled modules against their Python implementations. `tests.fuzz.asan` runs `SANITIZED` under AddressSanitizer."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from typing import Any
+
+from flyq.client.consumer import decode
+from flyq.client.records import ConsumerRecord
+from flyq.client.settings import ConsumerSettings
+from flyq.host import accelerator
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
+from flyq.records.builder import encode_batch
+from flyq.records.header import HEADER_SIZE, iter_headers
+from tests.fuzz.target import CBOR, Target, exact
+from tests.fuzz.targets import kafka_records
+from tests.fuzz.targets.records import batches, seal_batches
+
+
+def consume(read_run: Callable[..., Any], data: memoryview, offset: int, limit: int, check_crcs: bool) -> list[Any]:
+    """Return the records of whole batches, followed by the final offset and any error."""
+    settings = ConsumerSettings(check_crcs=check_crcs, max_decompressed_bytes=1 << 20)
+    found, next_offset = [], offset
+    try:
+        while data:
+            records, size, next_offset = read_run(TopicPartition("t", 1), data, offset, limit, settings)
+            found += records
+            data = data[size:]
+    except FlyqError as error:
+        return [*found, next_offset, (type(error), error.message, error.details)]
+    return [*found, next_offset]
+
+
+def compare_decoders(data: bytes) -> None:
+    if accelerator.ENABLED:  # it must be memory-safe without the checks that the consumer makes first
+        records = decode.RecordSequence(ConsumerRecord, "t", 1)
+        assert records.load(exact(data), 0, 1000, 1 << 20, False)[0] <= len(data)
+        assert records[:] == list(records)
+    whole = exact(data[: sum(header.size for _, header in iter_headers(data))])
+    for arguments in ((whole, 0, 1000, False), (whole, 2, 1, True)):
+        assert consume(decode.read_run, *arguments) == consume(decode.python_read_run, *arguments)
+
+
+def compare_scans(data: bytes) -> None:
+    offset, epoch = struct.unpack_from(">q4xi", data.ljust(16))
+    for limit, check_crc in ((MAX_OFFSET, False), (MAX_OFFSET, True), (3, False)):
+        arguments = (exact(data), offset, limit, epoch, check_crc)
+        assert scan_run(*arguments) == python_scan_run(*arguments)
+
+
+_RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
+
+TARGETS = (
+    Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(at=HEADER_SIZE)),
+    Target("batch_run", compare_scans, [*batches(), _RUN]),
+)
+SANITIZED = (*TARGETS, *kafka_records.TARGETS)
+"""Every target that reaches compiled code. Add new ones here, and pass their buffers through `exact`."""

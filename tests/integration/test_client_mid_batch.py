@@ -1,0 +1,132 @@
+"""Deferred bookkeeping is exact in the middle of a batch, in iteration and in `run`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from contextvars import ContextVar
+from random import Random
+
+import pytest
+
+from flyq import Retry, TopicPartition
+from flyq.model.errors import HandlerFailed
+from tests.integration.test_client_groups import connect, fill, member
+from tests.support.fake_broker import FakeBroker
+from tests.support.fake_groups import FakeGroups
+from tests.support.timeouts import HANG_SECONDS, LONG_MS
+
+TP = TopicPartition("t", 0)
+COUNT = 300
+
+
+@pytest.fixture(params=[1, 100], ids="batches-of-{}".format)
+async def client(request):
+    async with FakeBroker() as broker:
+        broker.add_topic("t", 1)
+        fill(broker.topics["t"].logs[0], COUNT, request.param)
+        async with FakeGroups(broker), connect(broker) as connected:
+            yield connected
+
+
+async def committed(client):
+    async with client.consumer(partitions=[TP], group_id="g", enable_auto_commit=False) as observer:
+        return (await observer.committed())[TP].offset
+
+
+async def test_calls_between_records_see_the_exact_position(client):
+    random, expected = Random(1), 0
+    async with member(client, auto_commit_interval_ms=LONG_MS) as consumer:
+        async for record in consumer:
+            assert record.offset == expected
+            expected += 1
+            if expected > COUNT - 5:
+                break
+            match random.randrange(30):
+                case 0:
+                    assert await consumer.position(TP) == expected
+                case 1:
+                    await consumer._session.commit_due()
+                    assert (await consumer.committed())[TP].offset == record.offset
+                case 2:
+                    await consumer.commit()
+                    assert (await consumer.committed())[TP].offset == expected
+                case 3:
+                    consumer.seek(TP, expected := max(0, expected - 7))
+                case 4:
+                    consumer.pause()
+                    consumer.resume()
+                case 5:
+                    assert (await consumer.getone()).offset == expected
+                    expected += 1
+
+
+@pytest.mark.parametrize(("how", "offset"), [("break", 151), ("raise", 150), ("close", 150)])
+async def test_leaving_the_loop(client, how, offset):
+    with suppress(KeyError):
+        async with member(client) as consumer:
+            async for record in consumer:
+                if record.offset == 150:
+                    if how == "break":
+                        break
+                    if how == "raise":
+                        raise KeyError
+                    await consumer.aclose()
+    assert await committed(client) == offset
+
+
+@pytest.mark.parametrize("how", ["iterate", "run"])
+async def test_no_record_follows_a_loss_that_the_blocked_loop_has_not_seen(client, how):
+    seen, redelivered = [], asyncio.Event()
+
+    async def handle(record):
+        if 50 in seen:
+            redelivered.set()
+        elif record.offset == 50:
+            deadline = time.monotonic() + HANG_SECONDS
+            while consumer._session.membership.view.serials and time.monotonic() < deadline:
+                time.sleep(0.01)  # noqa: ASYNC251
+        seen.append(record.offset)
+
+    async def iterate():
+        async for record in consumer:
+            await handle(record)
+
+    async with member(client, max_poll_interval_ms=1000, auto_commit_interval_ms=LONG_MS) as consumer:
+        task = asyncio.create_task(iterate() if how == "iterate" else consumer.run(handle, ordering="partition"))
+        await redelivered.wait()
+    await task
+    assert seen[seen.index(50) + 1] == 0
+
+
+async def test_run_commits_nothing_past_a_handler_that_fails_without_suspending(client):
+    attempts = []
+
+    async def handle(record):
+        attempts.append(record.offset)
+        if record.offset == 150:
+            raise KeyError
+
+    async with member(client) as consumer:
+        with pytest.raises(HandlerFailed):
+            await consumer.run(handle, ordering="partition", retry=Retry(attempts=2, backoff="1ms..2ms"))
+    assert attempts == [*range(151), 150] and await committed(client) == 150
+
+
+async def test_handlers_do_not_inherit_context_variables(client):
+    variable, seen, done = ContextVar("variable"), [], asyncio.Event()
+    variable.set("caller")
+
+    async def handle(record):
+        seen.append(variable.get())
+        if record.offset % 7 == 6:
+            variable.set("handler")
+        if len(seen) == COUNT:
+            done.set()
+
+    async with member(client) as consumer:
+        task = asyncio.create_task(consumer.run(handle))
+        await done.wait()
+    await task
+    assert set(seen) == {"caller"}

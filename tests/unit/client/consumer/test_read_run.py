@@ -1,0 +1,94 @@
+"""Both decoders return the encoded records, and agree on damaged input."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from flyq import ConsumerRecord, TopicPartition
+from flyq.client.consumer.decode import python_read_run, read_run
+from flyq.client.settings import ConsumerSettings
+from flyq.host import accelerator
+from flyq.model.cbor import encode
+from flyq.model.errors import CorruptBatch
+from flyq.records.builder import encode_batch, hole_batch
+from flyq.records.header import HEADER_SIZE
+from tests.fuzz.targets.compiled import compare_decoders, compare_scans, consume
+from tests.fuzz.targets.records import seal_batches
+
+TP = TopicPartition("t", 1)
+BYTES = st.none() | st.binary(max_size=30) | st.sampled_from([bytes(255), bytes(256)])
+HEADERS = st.lists(st.tuples(st.text("aé", max_size=2), BYTES), max_size=3).map(tuple)
+ROWS = st.lists(st.tuples(st.integers(0, 2**50), BYTES, BYTES, HEADERS), max_size=4)
+both = pytest.mark.parametrize("read", dict.fromkeys([python_read_run, read_run]))
+
+
+@st.composite
+def logs(draw):
+    """Consecutive batches, including holes and compacted ones, with their records and end offset."""
+    batches, records, base = [], [], 0
+    for number, rows in enumerate(draw(st.lists(ROWS, min_size=1, max_size=4))):
+        step, epoch = draw(st.integers(1, 2)), number // 3
+        end = base + (step * len(rows) or 3)
+        if rows:
+            times, keys, values, headers = map(list, zip(*rows, strict=True))
+            columns = (times, keys if set(keys) != {None} else None, values, [pairs or None for pairs in headers])
+            sparse = {"offset_deltas": range(0, end - base, 2), "last_offset_delta": end - base - 1} if step > 1 else {}
+            codec = draw(st.sampled_from([0, 0, 0, 0, 1, 2, 3, 4]))
+            batches.append(encode_batch(*columns, base_offset=base, leader_epoch=epoch, codec=codec, **sparse))
+        else:
+            batches.append(hole_batch(base, end - 1, epoch))
+        records += [ConsumerRecord(*TP, base + step * n, *row, epoch) for n, row in enumerate(rows)]
+        base = end
+    return batches, records, base
+
+
+@settings(deadline=None)
+@given(logs(), st.integers(0, 5), st.integers(1, 9))
+def test_valid_batches(log, offset, limit):
+    batches, records, end = log
+    data = memoryview(b"".join(batches))
+    for read in (python_read_run, read_run):
+        assert consume(read, data, offset, limit, True) == [*(r for r in records if r.offset >= offset), end]
+    found, size, _ = read_run(TP, data, 0, 100, ConsumerSettings())
+    assert size == len(data) and isinstance(found, list) != accelerator.ENABLED, "valid input needs no fallback"
+    assert found[1:-1] == records[1:-1]
+
+
+@pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
+@settings(deadline=None)
+@given(logs(), st.randoms(use_true_random=True))
+def test_damaged_batches(log, random):
+    for _ in range(20):
+        batches = [bytearray(batch) for batch in log[0]]
+        batch = random.choice(batches)
+        at = random.randrange(len(batch))
+        batch[at : at + random.choice([0, 1, 1, 1, 9])] = random.randbytes(1)
+        if random.random() < 0.8:
+            batch[:] = seal_batches(batch)
+        compare_scans(b"".join(batches))
+        with suppress(CorruptBatch):  # invalid lengths never reach a decoder
+            compare_decoders(b"".join(batches))
+
+
+@both
+@pytest.mark.parametrize(
+    "headers", [[["a", "AAAA"]], [[b"a", b""]], [[None, b""]], [["a"]], [["a", b"", b""]], [["a", None]] * 1001, b""]
+)
+def test_records_before_an_invalid_batch_are_returned(read, headers):
+    good = bytes(encode_batch([1], None, [b"v"]))
+    bad = seal_batches(good[:HEADER_SIZE] + encode([None, None, [b"v"], [headers], None]))
+    record, offset, (kind, message, _) = consume(read, memoryview(good + bad + good), 0, 9, True)
+    assert (record.value, offset, kind) == (b"v", 1, CorruptBatch) and "headers column" in message
+
+
+@both
+def test_one_call_decompresses_a_bounded_amount(read):
+    small, large = (bytes(encode_batch([1], None, [bytes(size)], codec=2)) for size in (100_000, 300_000))
+    for data, count in ((small * 9, 2), (small + large, 1), (large * 2, 1)):
+        assert len(read(TP, memoryview(data), 0, 100, ConsumerSettings())[0]) == count
+    with pytest.raises(CorruptBatch, match="max_decompressed_bytes"):
+        read(TP, memoryview(small), 0, 100, ConsumerSettings(max_decompressed_bytes=99_999))
