@@ -69,6 +69,15 @@ groups:
           description: "A broker is down or cannot keep up. See flyq admin partitions list --under-replicated."
           runbook: docs/runbook.md#under-replicated
 
+      - alert: FlyqReassignmentStuck
+        expr: sum by (cluster) (flyq_reassignments_stuck) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} reassignments of {{ $labels.cluster }} make no progress"
+          description: "See flyq admin partitions list-reassignments."
+          runbook: docs/runbook.md#reassignment-stuck
+
       - alert: FlyqCorruptBatches
         expr: sum by (cluster, instance) (increase(flyq_corrupt_batches_total[10m])) > 0
         labels: {severity: critical}

@@ -58,3 +58,13 @@ def test_evicting_producers_duplicates_nothing() -> None:
 @pytest.mark.parametrize("name", ["p2_snapshots_omit_evicted_ids", "p3_evicted_producers_are_accepted"])
 def test_an_unsafe_eviction_is_detected(name: str) -> None:
     assert hunt(name, 100_000, 30) is not None
+
+
+def test_reassignments_violate_nothing() -> None:
+    worlds = [run_seed(seed, moves=True) for seed in range(12)]
+    assert all(sum(world.counts[kind] for world in worlds) for kind in ("move completed", "replica deleted"))
+
+
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith("a")])
+def test_an_unsafe_reassignment_is_detected(name: str) -> None:
+    assert hunt(name, 100_000, 200) is not None

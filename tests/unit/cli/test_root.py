@@ -229,7 +229,17 @@ def test_completion_completes() -> None:
 
 def test_whatever_changes_something_has_a_dry_run() -> None:
     """As README.md and docs/reference/cli.md promise of `flyq admin`."""
-    looking = {"list", "describe", "list-offsets", "export-offsets", "verify", "check", "health", "status"}
+    looking = {
+        "list",
+        "describe",
+        "list-offsets",
+        "list-reassignments",
+        "export-offsets",
+        "verify",
+        "check",
+        "health",
+        "status",
+    }
 
     def without(command: click.Command, name: str) -> set[str]:
         context = click.Context(command)

@@ -1,0 +1,68 @@
+"""The replica placement planner."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from flyq.client.admin.planner import Planner
+from flyq.model.errors import InvalidReplicationFactor
+from flyq.model.ids import TopicPartition
+
+TP = TopicPartition("t", 0)
+
+
+def load(placement):
+    return Counter(broker for replicas in placement.values() for broker in replicas)
+
+
+def copies(before, after):
+    return sum(len(set(after[tp]) - set(before[tp])) for tp in before)
+
+
+@pytest.mark.parametrize("racks", [{}, dict(enumerate("abcabc", 1))])
+def test_three_to_six_to_four_brokers_with_the_fewest_moves(racks):
+    before = {TopicPartition(t, p): [(p + n) % 3 + 1 for n in range(3)] for t in "ab" for p in range(12)}
+    grown = Planner(racks, range(1, 7), before)
+    grown.rebalance()
+    assert copies(before, grown.replicas) == 36
+    for topic in "ab":
+        assert set(load({tp: r for tp, r in grown.replicas.items() if tp.topic == topic}).values()) == {6}
+    assert set(Counter(replicas[0] for replicas in grown.replicas.values()).values()) == {4}
+    shrunk = Planner(racks, range(1, 5), grown.replicas)
+    shrunk.drain(before, {5, 6})
+    assert copies(grown.replicas, shrunk.replicas) == 24 and set(load(shrunk.replicas)) == {1, 2, 3, 4}
+    assert all(len({racks.get(b, b) for b in replicas}) == 3 for replicas in shrunk.replicas.values())
+
+
+def test_any_placement_ends_spread_balanced_and_stable():
+    for rng in map(Random, range(300)):
+        brokers = range(1, rng.randint(3, 9) + 1)
+        racks = {b: rng.choice("abc") for b in brokers} if rng.random() < 0.5 else {}
+        used = brokers[: rng.randint(3, len(brokers))]
+        before = {TopicPartition(rng.choice("xyz"), p): rng.sample(used, rng.randint(1, 3)) for p in range(25)}
+        planner = Planner(racks, brokers, before)
+        planner.rebalance()
+        for tp, replicas in planner.replicas.items():
+            assert len(set(replicas)) == len(replicas) == len(before[tp])
+            assert len({racks.get(b, b) for b in replicas}) == min(len(replicas), len(set(racks.values()) or brokers))
+        counts = [load(planner.replicas)[b] for b in brokers]
+        assert racks or max(counts) - min(counts) <= 1
+        again = Planner(racks, brokers, planner.replicas)
+        again.rebalance()
+        assert again.replicas == planner.replicas
+
+
+@pytest.mark.parametrize(
+    ("replicas", "isr", "factor", "expected"),
+    [([1], [1], 2, [1, 3]), ([1, 2, 3], [1, 2, 3], 2, [1, 3]), ([1, 2, 3], [2], 1, [2]), ([3, 1], [1, 3], 1, [3])],
+)
+def test_resizing_keeps_in_sync_replicas_then_racks_then_the_leader(replicas, isr, factor, expected):
+    planner = Planner({1: "a", 2: "a", 3: "b"}, [1, 2, 3], {TP: replicas})
+    planner.resize(TP, factor, isr)
+    assert planner.replicas == {TP: expected}
+
+
+def test_draining_never_lowers_the_replication_factor():
+    with pytest.raises(InvalidReplicationFactor, match="t-0 needs 3 replicas, but only 2"):
+        Planner({}, [1, 2], {TP: [1, 2, 3]}).drain([TP], [3])

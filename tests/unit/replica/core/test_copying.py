@@ -1,0 +1,55 @@
+"""A leader's pushes to a new replica (A3, A8, A9)."""
+
+import pytest
+
+from flyq.metadata.image.image import Reassignment
+from flyq.replica.core.copying import STALLED_SECONDS
+from flyq.replica.core.messages import GAP
+from tests.support.replicas import Bench
+
+RECORDS = 100
+
+
+def leader(policy="group"):
+    """Broker 1 as the sole replica."""
+    bench = Bench(1, policy, min_insync=1)
+    bench.show(replicas=(1,), isr=(1,), leader_epoch=2)
+    for _ in range(RECORDS):
+        bench.produce("x" * 1000)
+        bench.run()
+    return bench
+
+
+def add_replica(bench, throttle=0):
+    bench.show(replicas=(1, 2), reassignment=Reassignment((1,), (1, 2), throttle))
+    bench.ack(2, -1, code=GAP, at=0)
+    bench.run()
+    return bench.replica.leader.pusher.followers[2]
+
+
+def copied_bytes(bench, progress, seconds):
+    for _ in range(seconds * 40):
+        bench.ack(2, progress.next, round=progress.round)
+        bench.later(0.025)
+        bench.run()
+    return sum(len(push.data) for push in bench.pushes(2))
+
+
+def test_the_throttle_sets_the_rate_and_changes_at_once():
+    bench = leader()
+    progress = add_replica(bench, throttle=1)
+    assert copied_bytes(bench, progress, 2) <= 4096 and progress.copy.problem(bench.now.seconds) == ""
+    assert "throttle" in progress.copy.problem(bench.now.seconds + STALLED_SECONDS)
+    bench.show(reassignment=Reassignment((1,), (1, 2), 10_000))
+    assert copied_bytes(bench, progress, 5) == pytest.approx(50_000, abs=5_000)
+
+
+@pytest.mark.parametrize("cold", [0, 1])
+def test_a_corrupt_sole_replica_keeps_serving(cold):
+    bench = leader()
+    bench.fs.flip_bit(min(path for path in bench.fs.all_files() if path.endswith(".log")), 500)
+    bench.fs.cold_chance = cold
+    assert "corrupt" in add_replica(bench).copy.problem(bench.now.seconds)
+    bench.produce("later")
+    bench.run()
+    assert bench.answers()["later"] == (RECORDS, RECORDS + 1) and not bench.out.drops
