@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from flyq.kafka.api import Api, api
 from flyq.kafka.errors import Code
-from flyq.kafka.handlers import fetch, group_admin, group_offsets, groups, list_offsets, metadata, produce, sasl
+from flyq.kafka.handlers import (
+    fetch,
+    group_admin,
+    group_offsets,
+    groups,
+    list_offsets,
+    metadata,
+    produce,
+    reassignments,
+    sasl,
+)
 from flyq.kafka.session import Call
 from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
 
@@ -16,6 +26,7 @@ _FAMILIES: tuple[tuple[Api, ...], ...] = (
     fetch.APIS,
     list_offsets.APIS,
     metadata.APIS,
+    reassignments.APIS,
     sasl.APIS,
 )
 

@@ -16,6 +16,10 @@ from flyq.replica.core.progress import Progress
 LAG_SECONDS = 5.0
 """replica.lag.time.max: a member that was not caught up for that long is proposed to leave."""
 PROPOSE_AGAIN_SECONDS = 1.0
+NEARLY_CAUGHT_UP_SECONDS = 0.25
+"""A10: the high watermark may wait for a new replica that is at most this far behind."""
+HOLD_SECONDS = 1.0
+"""A10: the longest that a proposal waits for its members before it is sent or withdrawn."""
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
@@ -51,7 +55,11 @@ class IsrProposer:
 
     def __init__(self) -> None:
         self.proposal: IsrProposal | None = None
-        self._sent_at = float("-inf")
+        self.barrier = NONE
+        """A10: the log end offset at which the open proposal was made, if it advances a reassignment."""
+        self.held_until: float | None = None
+        """A10: set while that proposal has never been sent."""
+        self.withdrawn_at = self._sent_at = float("-inf")
 
     @property
     def proposed(self) -> tuple[int, ...]:
@@ -62,8 +70,19 @@ class IsrProposer:
         """Metadata has come to `state`: is the proposal settled, one way or the other?"""
         if self.proposal is None or state.partition_epoch <= self.proposal.partition_epoch:
             return False
-        self.proposal = None
+        self.proposal, self.barrier, self.held_until = None, NONE, None
         return True
+
+    def hold(self, log_end: int, now: float) -> None:
+        """Keep the new proposal back until `release` or `withdraw`."""
+        self.barrier, self.held_until = log_end, now + HOLD_SECONDS
+
+    def release(self) -> None:
+        self.held_until = None
+
+    def withdraw(self, now: float) -> None:
+        """Drop a held proposal. This is safe only because it was never sent."""
+        self.proposal, self.barrier, self.held_until, self.withdrawn_at = None, NONE, None, now
 
     def propose(self, state: PartitionState, isr: Iterable[int], incarnations: Mapping[int, int]) -> None:
         """Make the one proposal."""
@@ -80,13 +99,15 @@ class IsrProposer:
 
     def due(self, now: float) -> IsrProposal | None:
         """What is to be sent now, for the first time or again."""
-        if self.proposal is None or now - self._sent_at < PROPOSE_AGAIN_SECONDS:
+        if self.proposal is None or self.held_until is not None or now - self._sent_at < PROPOSE_AGAIN_SECONDS:
             return None
         self._sent_at = now
         return self.proposal
 
     def next_due(self) -> float:
         """When `due` may have something."""
+        if self.held_until is not None:
+            return self.held_until
         return self._sent_at + PROPOSE_AGAIN_SECONDS if self.proposal is not None else float("inf")
 
 

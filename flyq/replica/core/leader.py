@@ -23,7 +23,16 @@ from flyq.model.errors import (
     OffsetOutOfRange,
     StorageFull,
 )
-from flyq.replica.core.isr import IsrProposer, least, may_join, must_leave, new_high_watermark, quorum
+from flyq.replica.core.isr import (
+    LAG_SECONDS,
+    NEARLY_CAUGHT_UP_SECONDS,
+    IsrProposer,
+    least,
+    may_join,
+    must_leave,
+    new_high_watermark,
+    quorum,
+)
 from flyq.replica.core.messages import NONE, PartitionAck
 from flyq.replica.core.outputs import FlushAll, MoveStart, Now, ReadAhead, Step, WriteOutcome
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
@@ -113,7 +122,7 @@ class Leader:
         if self.produce_queue.offer(request, data, batches, acks, now):
             self._appended(now)
         else:  # in the log already, it may be acknowledged at once (P3)
-            self.produce_queue.reached(self._store.own, self._acknowledgeable())
+            self.produce_queue.reached(self._written(self._store.own), self._acknowledgeable())
         if self.produce_queue.full_since != full:
             self.resign(now)
 
@@ -123,7 +132,7 @@ class Leader:
             if len(self._members) == 1:
                 self.moved(now)
             else:  # others count too, and have said nothing new
-                self.produce_queue.reached(self._store.own, NONE)
+                self.produce_queue.reached(self._written(self._store.own), NONE)
 
     def _pump(self) -> None:
         if self.pusher.followers:
@@ -148,7 +157,7 @@ class Leader:
         if rose:
             log.raise_high_watermark(target, self.leader_epoch)
             self._store.out.advanced.append(self._store.id)
-        self.produce_queue.reached(own, self._acknowledgeable())
+        self.produce_queue.reached(self._written(own), self._acknowledgeable())
         if self._starts:
             self._answer_starts()
         if pusher.followers:
@@ -167,6 +176,46 @@ class Leader:
             return log.high_watermark
         return min(log.high_watermark, least(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed))
 
+    def _written(self, own: int) -> int:
+        """The offset below which acks=1 succeeds. A10: before a possible handover, the quorum must have the records."""
+        if self.in_sync.barrier == NONE:
+            return own
+        return least(own, self._shared.me, self._members, self.pusher.position)
+
+    def _may_join(self, broker: int, high_watermark: int) -> bool:
+        return may_join(
+            self.pusher.followers[broker],
+            self.pusher.position(broker),
+            fenced=self._shared.is_fenced(broker),
+            high_watermark=high_watermark,
+            first_own=self.first_own,
+            log_start=self._store.log.log_start_offset,
+        )
+
+    def _is_nearly_in_sync(self, broker: int, now: Now) -> bool:
+        """A10: under constant writes a new replica may never reach a high watermark that does not wait for it."""
+        progress = self.pusher.followers[broker]
+        return (
+            progress.copy is not None
+            and now.seconds - progress.caught_up_at <= NEARLY_CAUGHT_UP_SECONDS
+            and now.seconds - self.in_sync.withdrawn_at > LAG_SECONDS
+            and self._may_join(broker, 0)
+        )
+
+    def _review_held_proposal(self, expired: bool, now: Now) -> None:
+        """A10: a held proposal is sent only if it satisfies L7."""
+        in_sync, watermark = self.in_sync, self._store.log.high_watermark
+        if (
+            not expired
+            and least(in_sync.barrier, self._shared.me, in_sync.proposed, self.pusher.position) < in_sync.barrier
+        ):
+            return
+        if all(self._may_join(broker, watermark) for broker in in_sync.proposed if broker not in self.state.isr):
+            in_sync.release()
+        elif expired:
+            in_sync.withdraw(now.seconds)
+            self.update(self.state, self.min_insync, now)
+
     def _consider_isr(self, now: Now) -> None:
         """L7: one proposal at a time."""
         if self.in_sync.proposal is None:
@@ -177,13 +226,8 @@ class Leader:
                     if broker in isr:
                         wanted = set(isr) if wanted is None else wanted
                         wanted.discard(broker)  # nor may it join: it would come and go as fast as metadata can
-                elif broker not in isr and may_join(
-                    progress,
-                    self.pusher.position(broker),
-                    fenced=self._shared.is_fenced(broker),
-                    high_watermark=log.high_watermark,
-                    first_own=self.first_own,
-                    log_start=log.log_start_offset,
+                elif broker not in isr and (
+                    self._may_join(broker, log.high_watermark) or self._is_nearly_in_sync(broker, now)
                 ):
                     wanted = set(isr) if wanted is None else wanted
                     wanted.add(broker)
@@ -193,9 +237,13 @@ class Leader:
                 incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
                 incarnations[self._shared.me] = self._shared.incarnation
                 self.in_sync.propose(self.state, wanted, incarnations)
+                if self.state.reassignment is not None and not wanted < set(isr):
+                    self.in_sync.hold(log.log_end_offset, now.seconds)
                 self._members = quorum(self.state.isr, self.in_sync.proposed)
                 self.pusher.update(self.state, self._members, now)
                 self._pump()
+        if self.in_sync.held_until is not None:
+            self._review_held_proposal(now.seconds >= self.in_sync.held_until, now)
         proposal = self.in_sync.due(now.seconds)
         if proposal is not None:
             self._store.out.isr_proposals.append(proposal)

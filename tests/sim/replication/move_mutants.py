@@ -91,3 +91,9 @@ def a8_quorum_members_are_throttled() -> Patches:
 def a9_incomplete_replicas_count() -> Patches:
     """A9: a replica is no longer the sole one as soon as a reassignment starts."""
     yield PartitionState, "is_sole_replica", lambda self, broker: self.replicas == (broker,)
+
+
+@mutant
+def a10_proposals_are_not_held() -> Patches:
+    """A10: a replica that has nearly caught up is proposed at once."""
+    yield leader.IsrProposer, "hold", lambda self, log_end, now: None

@@ -1,4 +1,4 @@
-"""Reassignments in the simulation: an operator who starts, changes and cancels them, and checks of rules A1 to A9."""
+"""Reassignments in the simulation: an operator who starts, changes and cancels them, and checks of their rules."""
 
 from __future__ import annotations
 

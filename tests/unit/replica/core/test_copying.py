@@ -1,9 +1,11 @@
-"""A leader's pushes to a new replica (A3, A8, A9)."""
+"""A leader's pushes to a new replica (A3, A8 to A10)."""
 
 import pytest
 
 from flyq.metadata.image.image import Reassignment
 from flyq.replica.core.copying import STALLED_SECONDS
+from flyq.replica.core.isr import HOLD_SECONDS
+from flyq.replica.core.lease import EndlessLease
 from flyq.replica.core.messages import GAP
 from tests.support.replicas import Bench
 
@@ -53,3 +55,31 @@ def test_a_corrupt_sole_replica_keeps_serving(cold):
     bench.produce("later")
     bench.run()
     assert bench.answers()["later"] == (RECORDS, RECORDS + 1) and not bench.out.drops
+
+
+def nearly_in_sync():
+    """The new replica is one record behind the high watermark, and an acks=1 request follows."""
+    bench = leader("os")
+    bench.shared.lease = EndlessLease(1)
+    add_replica(bench)
+    bench.produce("before", acks=1)
+    bench.run()
+    bench.ack(2, RECORDS)
+    bench.produce("during", acks=1)
+    bench.run()
+    assert "during" not in bench.answers() and not bench.out.isr_proposals
+    return bench
+
+
+def test_a_replica_that_always_trails_joins_with_every_acknowledged_record():
+    bench = nearly_in_sync()
+    bench.ack(2, RECORDS + 1)
+    assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]] and not bench.answers()
+    bench.ack(2, RECORDS + 2)
+    assert "during" in bench.answers()
+
+
+def test_writes_resume_if_that_replica_goes_silent():
+    bench = nearly_in_sync()
+    bench.later(HOLD_SECONDS)
+    assert "during" in bench.answers() and bench.log.high_watermark == RECORDS + 2 and not bench.out.isr_proposals
