@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import logging
 import tempfile
 import time
 from statistics import mean
@@ -60,6 +61,7 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=50, help="metadata changes per second")
     parser.add_argument("--seconds", type=float, default=6, help="of each of the four measurements")
     options = parser.parse_args()
+    logging.disable(logging.WARNING)  # clients warn while the brokers start
     with tempfile.TemporaryDirectory() as directory:
         asyncio.run(run(directory, options.observers, options.rate, options.seconds))
 

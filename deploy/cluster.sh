@@ -4,6 +4,7 @@
 #   cluster.sh up [--nodes 3] [--dir DIR]     create the cluster if needed, start stopped brokers, wait until ready;
 #                                             --no-security creates it without authentication;
 #                                             --kafka creates it with a listener for Kafka clients
+#   cluster.sh grow --nodes N [--dir DIR]     convert one broker to three; beyond three, add brokers that do not vote
 #   cluster.sh down [--dir DIR]               stop the brokers one at a time and keep the data
 #   cluster.sh status [--dir DIR]             one line for each node; exit code 10 unless all are ready
 #   cluster.sh logs [N] [--dir DIR]           the last lines of every node's log, or all of node N's
@@ -26,7 +27,7 @@ fail() { # CODE TEXT
     say "$*"
     exit "$code"
 }
-usage() { sed -n '3,12s/^# \{0,3\}//p' "${BASH_SOURCE[0]}"; }
+usage() { sed -n '3,13s/^# \{0,3\}//p' "${BASH_SOURCE[0]}"; }
 
 # -- programs ---------------------------------------------------------------------------------------------
 
@@ -63,6 +64,9 @@ read_conf() { # FILE into IDS, CLIENT[N], PEER[N], RAFT[N]
         case "$id$client$peer$raft" in
         '' | *[!0-9]*) fail 1 "$1 is damaged; each line is a node's number and its three ports" ;;
         esac
+        LAST=$id
+        # Skip a decommissioned node once its directory has been deleted.
+        if [ "$1" = "$DIR/cluster.conf" ] && [ "$id" -gt 3 ] && [ ! -d "$DIR/$id" ]; then continue; fi
         IDS+=("$id") CLIENT[id]=$client PEER[id]=$peer RAFT[id]=$raft
     done <"$1"
     [ ${#IDS[@]} -gt 0 ] || fail 1 "$1 is empty; remove $DIR if it holds nothing that you need"
@@ -235,14 +239,14 @@ wait_healthy() {
 # -- commands ---------------------------------------------------------------------------------------------
 
 up() {
-    case "$NODES" in 1 | 3 | 5) ;; *) fail 2 "--nodes must be 1, 3 or 5, not '$NODES'" ;; esac
+    case "$NODES" in 1 | 3 | 5) ;; *) is_made || fail 2 "--nodes must be 1, 3 or 5, not '$NODES'" ;; esac
     mkdir -p "$DIR" || exit 1
     DIR=$(cd "$DIR" && pwd) || exit 1
     lock
     if is_made; then
         read_conf "$DIR/cluster.conf"
-        if [ -n "$NODES_GIVEN" ] && [ "$NODES" -ne ${#IDS[@]} ]; then
-            fail 2 "the cluster in $DIR has ${#IDS[@]} nodes, not $NODES; choose another --dir"
+        if [ -n "$NODES_GIVEN" ] && [ "$NODES" != ${#IDS[@]} ]; then
+            fail 2 "the cluster in $DIR has ${#IDS[@]} nodes, not $NODES; use cluster.sh grow, or choose another --dir"
         fi
         if [ -n "$KAFKA" ] && [ -z "$(kafka_bootstrap)" ]; then
             fail 2 "the cluster in $DIR was created without --kafka; add [kafka] to each flyq.toml, or choose another --dir"
@@ -250,13 +254,78 @@ up() {
     else
         make_cluster "$NODES"
     fi
+    start_all
+    show_clients
+}
+
+start_all() {
     local id
-    for id in "${IDS[@]}"; do start_node "$id"; done
+    for id in "${IDS[@]}"; do process_of "$id" >/dev/null && [ "$COMMAND" = grow ] || start_node "$id"; done
     wait_ready "${IDS[@]}" || exit
     write_client
+}
+
+show_clients() {
     echo "bootstrap: $(bootstrap)"
     [ -z "$(kafka_bootstrap)" ] || echo "kafka: $(kafka_bootstrap)"
     echo "clients: --config $DIR/client.toml"
+}
+
+# Set PORTS to free ports that no stopped or planned node has.
+new_ports() { # COUNT FILE
+    while PORTS=$("$PYTHON" "$HERE/cluster_help.py" ports "$1") || exit 1; do
+        grep -qwE "${PORTS// /|}" "$2" "$DIR"/*/flyq.toml || break
+    done
+}
+
+# Write cluster.grow, the next cluster.conf. An interrupted run has left one, whose ports may be in use already.
+plan_nodes() { # COUNT
+    local at
+    [ -f "$DIR/cluster.grow" ] && return
+    cp "$DIR/cluster.conf" "$DIR/cluster.tmp" || exit 1
+    for ((at = 1; at <= $1; at++)); do
+        new_ports 3 "$DIR/cluster.tmp"
+        echo "$((LAST + at)) $PORTS" >>"$DIR/cluster.tmp" || exit 1
+    done
+    mv "$DIR/cluster.tmp" "$DIR/cluster.grow" || exit 1
+}
+
+# Run `flyq admin` with the last COUNT planned nodes as its last argument.
+write_nodes() { # COUNT ARGUMENT ...
+    local nodes port options=()
+    nodes=$(tail -n "$1" "$DIR/cluster.grow" | sed 's/ /@127.0.0.1:/; s/ /:/g' | paste -sd,)
+    if [ -n "$(kafka_bootstrap)" ]; then
+        new_ports "$1" "$DIR/cluster.grow"
+        for port in $PORTS; do options+=("--kafka-port=$port"); done
+    fi
+    (clean_environment; "$FLYQ" admin "${@:2}" "$nodes" "${options[@]}" --dir "$DIR" --format json >/dev/null 9>&-) ||
+        fail $? "the cluster has not reached $NODES nodes; correct the cause and run this command again"
+}
+
+grow() {
+    case "$NODES_GIVEN$NODES" in
+    yes[3-9] | yes[12][0-9] | yes3[0-2]) ;;
+    *) fail 2 "grow needs --nodes with a number from 3 to 32" ;;
+    esac
+    [ "$NODES" -ge ${#IDS[@]} ] || fail 2 "the cluster has ${#IDS[@]} nodes; use flyq admin brokers decommission to remove one"
+    while [ ${#IDS[@]} -lt "$NODES" ]; do
+        if [ ${#IDS[@]} -eq 1 ]; then
+            [ -f "$DIR/cluster.grow" ] || start_all # only a broker that has run can be converted
+            plan_nodes 2
+            down || exit
+            write_nodes 2 cluster grow --yes --brokers
+            say "existing topics keep one replica; see flyq admin topics alter --replication-factor"
+        else
+            start_all
+            plan_nodes 1
+            [ -d "$DIR/$((LAST + 1))" ] || write_nodes 1 brokers add --config "$DIR/client.toml"
+        fi
+        mv "$DIR/cluster.grow" "$DIR/cluster.conf" || exit 1
+        read_conf "$DIR/cluster.conf"
+    done
+    start_all
+    sed -i "s/^bootstrap_servers = .*/bootstrap_servers = \"$(bootstrap)\"/" "$DIR/client.toml"
+    show_clients
 }
 
 down() {
@@ -338,7 +407,7 @@ while [ $# -gt 0 ]; do
 done
 
 case "$COMMAND" in
-up | down | status | restart-rolling) [ -z "$NODE" ] || fail 2 "$COMMAND applies to the whole cluster: unexpected argument '$NODE'" ;;
+up | grow | down | status | restart-rolling) [ -z "$NODE" ] || fail 2 "$COMMAND applies to the whole cluster: unexpected argument '$NODE'" ;;
 logs | kill | stop | start) ;;
 '')
     usage >&2
@@ -354,6 +423,7 @@ fi
 [ -d "$DIR" ] && DIR=$(cd "$DIR" && pwd)
 need_cluster
 case "$COMMAND" in
+grow) grow ;;
 down) down ;;
 status) status ;;
 logs) logs ;;

@@ -226,10 +226,12 @@ class Growth:
             written = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(self._voters)))
             present = written or any(each.broker_id == broker_id for each in self._brokers)
             if present and (sole is None or sole.resumed):
+                if broker_id not in taken.values():
+                    claim_ports(taken, ConfigFile.read(f"{path}/flyq.toml"))
                 continue
             check_free(fs, path)
             file = derive_config(
-                template, self._directory, self._given[broker_id], self._voters.values(), names=self._names
+                template, self._directory, self._given[broker_id], self._voters.values(), taken, names=self._names
             )
             claim_ports(taken, file)
             new[broker_id] = with_certificates(fs, file, template, lambda: self._authority, self._now)

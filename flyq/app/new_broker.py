@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import datetime
+import itertools
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.app.config import BrokerConfig, load_config, read_toml
@@ -23,7 +24,15 @@ from flyq.storage.datadir.voters import VoterSet, write_voters
 if TYPE_CHECKING:
     from flyq.model.messages.cluster import DescribeClusterResponse
 
-_NOT_INHERITED = ("broker.rack", "broker.first_user", "listen.advertise", "listen.names", "kafka.advertise", "cluster.observer", "client.")
+_NOT_INHERITED = (
+    "broker.rack",
+    "broker.first_user",
+    "listen.advertise",
+    "listen.names",
+    "kafka.advertise",
+    "cluster.observer",
+    "client.",
+)
 
 
 class ConfigFile(NamedTuple):
@@ -107,13 +116,13 @@ def plan_join(
     if broker_id in voters:
         voters[broker_id] = broker.member
     rack = rack or (old.rack if old else "")
-    file = derive_config(template, directory, broker, voters.values(), rack=rack, names=names)
     taken = {
         (at.host, at.port): each.broker_id
         for each in cluster.brokers
         if each is not old
         for at in each.endpoints.values()
     }
+    file = derive_config(template, directory, broker, voters.values(), taken, rack=rack, names=names)
     claim_ports(taken, file)
     return with_certificates(fs, file, template, lambda: read_authority(fs, directory), now)
 
@@ -140,22 +149,17 @@ def check_free(fs: FileSystem, path: str) -> None:
 
 
 def claim_ports(taken: dict[tuple[str, int], int], file: ConfigFile) -> None:
-    """Add a broker's addresses to `taken`, which maps them to broker ids. Raises `UsageError` for a duplicate.
-
-    The Kafka port is inherited rather than given, so it moves to the next unused one instead.
-    """
+    """Add a broker's addresses to `taken`, which maps them to broker ids. Raises `UsageError` for a duplicate."""
     config = file.config()
     member = config.cluster.entry(config.broker.id)
-    for port in filter(None, (config.listen.port, member.port, member.raft_port)):
+    for port in filter(
+        None, (config.listen.port, member.port, member.raft_port, config.kafka.enabled and config.kafka.port)
+    ):
         if (member.host, port) in taken:
             raise UsageError(
                 f"{member.host}:{port} is already used by broker {taken[member.host, port]}; brokers on the same host "
                 "need different ports"
             )
-        taken[member.host, port] = member.broker_id
-    if config.kafka.enabled and (port := config.kafka.port):
-        while (member.host, port) in taken:
-            file.values["kafka.port"] = port = port + 1
         taken[member.host, port] = member.broker_id
 
 
@@ -164,11 +168,12 @@ def derive_config(
     directory: str,
     broker: NewBroker,
     voters: Iterable[Member],
+    taken: Container[tuple[str, int]],
     *,
     rack: str = "",
     names: Sequence[str] = (),
 ) -> ConfigFile:
-    """The template's settings with the identity and addresses of `broker`."""
+    """The template's settings with the identity and addresses of `broker`. The default Kafka port avoids `taken`."""
     config, member, voters = template.config(), broker.member, sorted(voters)
     if not is_loopback(member.host) and any(is_loopback(voter.host) for voter in voters):
         raise UsageError(f"a broker at {member.host} could not reach the voters, which have loopback addresses")
@@ -193,6 +198,12 @@ def derive_config(
         "validation.folder": config.validation.folder and template.resolve(config.validation.folder),
     }
     values |= {key: value for key, value in optional.items() if value}
+    if broker.kafka_port or config.kafka.enabled:
+        own = (broker.client_port, member.port, member.raft_port)
+        free = (
+            port for port in itertools.count(config.kafka.port) if (member.host, port) not in taken and port not in own
+        )
+        values |= {"kafka.enabled": True, "kafka.port": broker.kafka_port or next(free)}
     if config.listen.certificate:
         values |= {"listen.certificate": "node.pem", "listen.key": "node.key"}
     if config.peer.tls:

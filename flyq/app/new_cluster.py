@@ -108,7 +108,7 @@ def make_plan(
     """Raises `UsageError` or `ConfigError` when these cannot be a cluster."""
     found = tuple(parse_broker(text) for text in brokers)
     if kafka_ports:
-        found = _with_kafka_ports(found, kafka_ports)
+        found = with_kafka_ports(found, kafka_ports)
     by_id = {broker.member.broker_id: broker.member for broker in found}
     if len(by_id) != len(found):
         raise UsageError("a broker ID is given twice")
@@ -135,7 +135,7 @@ def make_plan(
     return plan
 
 
-def _with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tuple[NewBroker, ...]:
+def with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tuple[NewBroker, ...]:
     """Take a port for each broker, or a single one from which brokers on the same host count up."""
     if len(ports) == 1:
         hosts = [broker.member.host for broker in brokers]

@@ -30,6 +30,7 @@ class RaftView(Protocol):
         """As it is now. Raises `NotReady` while the node starts."""
         ...
 
+    @property
     def voters(self) -> tuple[int, ...]:
         """The ids of the voters."""
         ...
@@ -69,6 +70,7 @@ class SingleRaft:
             voters=[VoterInfo(node, applied)],
         )
 
+    @property
     def voters(self) -> tuple[int, ...]:
         return (self._consensus.node_id,)
 
@@ -102,7 +104,7 @@ class NodeRaft:
         status = self._node.status()
         machine = self._machine()
         matched = {machine.id: status.last_index, **status.matched} if status.role is Role.LEADER else {}
-        voters, observer = self.voters(), machine.config.observer
+        voters, observer = self.voters, machine.config.observer
         return DescribeRaftResponse(
             node_id=status.node_id,
             role="observer" if observer else status.role.value,
@@ -121,6 +123,7 @@ class NodeRaft:
             observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
         )
 
+    @property
     def voters(self) -> tuple[int, ...]:
         return tuple(sorted(self._machine().config.voters))
 
@@ -130,8 +133,8 @@ class NodeRaft:
 
     def heir(self, target: int | None) -> int:
         machine = self._machine()
-        if target is not None and target not in self.voters():
-            voters = ", ".join(map(str, self.voters()))
+        if target is not None and target not in self.voters:
+            voters = ", ".join(map(str, self.voters))
             raise UnknownBroker(f"broker {target} is not a Raft voter; the voters are {voters}")
         if machine.role is not Role.LEADER:
             leader = machine.leader

@@ -130,6 +130,12 @@ def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option("--rack", default="", help="Rack of the broker."),
         click.option("--name", "names", multiple=True, metavar="HOST", help="Additional host name that clients use."),
+        click.option(
+            "--kafka-port",
+            type=click.IntRange(1, 65_535),
+            metavar="PORT",
+            help="Kafka port.  [default: the copied one, or the next unused]",
+        ),
         dry_run_option,
         format_option,
         target_options,
@@ -163,14 +169,22 @@ def replace_broker(**options: Any) -> None:
 
 
 async def _write_directory(
-    target: Target, address: str, directory: str, form: str, *, dry_run: bool, replace: bool, **options: Any
+    target: Target,
+    address: str,
+    directory: str,
+    form: str,
+    *,
+    dry_run: bool,
+    replace: bool,
+    kafka_port: int | None,
+    **options: Any,
 ) -> None:
     from flyq.app.new_broker import plan_join, write_broker
     from flyq.app.new_cluster import parse_broker
     from flyq.host.clock import SystemClock
     from flyq.host.os_filesystem import OsFileSystem
 
-    fs, broker = OsFileSystem(), parse_broker(address)
+    fs, broker = OsFileSystem(), parse_broker(address)._replace(kafka_port=kafka_port or 0)
     broker_id = broker.member.broker_id
     now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
     async with target.connect() as client:

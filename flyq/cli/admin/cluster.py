@@ -1,4 +1,4 @@
-"""`flyq admin cluster`: init, describe and health."""
+"""`flyq admin cluster`: init, grow, describe and health."""
 
 from __future__ import annotations
 
@@ -163,7 +163,14 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     help="Disable inter-broker TLS. Anyone who can reach the peer ports can impersonate a broker.",
 )
 @click.option("--kafka", is_flag=True, help="Also accept Kafka clients, on port 9092; brokers on one host count up.")
-@click.option("--kafka-port", "kafka_ports", type=int, multiple=True, metavar="PORT", help="Use this port instead of 9092; give it once, or once per broker. Implies --kafka.")
+@click.option(
+    "--kafka-port",
+    "kafka_ports",
+    type=int,
+    multiple=True,
+    metavar="PORT",
+    help="Use this port instead of 9092; give it once, or once per broker. Implies --kafka.",
+)
 @dry_run_option
 @format_option
 def init(
@@ -198,7 +205,13 @@ def init(
     if insecure and not no_security:
         raise UsageError("--insecure requires --no-security; pass both or omit --insecure")
     plan = make_plan(
-        wanted, cluster_id, peer_tls=not no_peer_tls, security=not no_security, insecure=insecure, names=names, kafka_ports=kafka_ports or [KAFKA_PORT] * kafka
+        wanted,
+        cluster_id,
+        peer_tls=not no_peer_tls,
+        security=not no_security,
+        insecure=insecure,
+        names=names,
+        kafka_ports=kafka_ports or [KAFKA_PORT] * kafka,
     )
     path, fs = os.path.abspath(folder), OsFileSystem()
     check_free(fs, path, plan)
@@ -255,11 +268,26 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
 )
 @click.option("--dir", "directory", default="", metavar="DIR", help="Directory with the CA; gets the new brokers.")
 @click.option("--name", "names", multiple=True, metavar="HOST", help="Additional host name of the new brokers.")
+@click.option(
+    "--kafka-port",
+    "kafka_ports",
+    type=int,
+    multiple=True,
+    metavar="PORT",
+    help="Kafka port of the new brokers, as for init.  [default: the copied one, or the next unused]",
+)
 @dry_run_option
 @yes_option
 @format_option
 def grow(
-    paths: tuple[str, ...], brokers: str, directory: str, names: tuple[str, ...], dry_run: bool, yes: bool, form: str
+    paths: tuple[str, ...],
+    brokers: str,
+    directory: str,
+    names: tuple[str, ...],
+    kafka_ports: tuple[int, ...],
+    dry_run: bool,
+    yes: bool,
+    form: str,
 ) -> None:
     """Grow from 1 to 3 or from 3 to 5 voters.
 
@@ -270,11 +298,13 @@ def grow(
     This cannot be undone. If the command is interrupted, run it again.
     """
     from flyq.app.grow import Growth
-    from flyq.app.new_cluster import parse_broker
+    from flyq.app.new_cluster import parse_broker, with_kafka_ports
     from flyq.host.clock import SystemClock
     from flyq.host.os_filesystem import OsFileSystem
 
     new = [parse_broker(part.strip()) for part in brokers.split(",") if part.strip()]
+    if kafka_ports:
+        new = list(with_kafka_ports(new, kafka_ports))
     now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
     arguments = OsFileSystem(), new, directory and os.path.abspath(directory), now, names
     results = Growth(*arguments).run(paths, dry_run=True)

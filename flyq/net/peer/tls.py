@@ -38,7 +38,7 @@ CHALLENGE_TIMEOUT = 1.0
 """A link whose node seems to have started anew must show that it lives by then, or gives way."""
 ANNOUNCE_SECONDS = 3.0
 """Time for a higher id to connect first. If both sides connect at once, both connections may be closed."""
-REMOVAL_SECONDS = 2.0
+REMOVAL_SECONDS = 10.0
 """A removed peer keeps its link for this long, so that it can learn of its removal."""
 LATE = 0.2
 """A timer that late means that the loop stood still."""

@@ -194,3 +194,16 @@ def test_reasons_of_any_answer() -> None:
     assert reasons('{"reasons": ["a", "b"]}') == "a; b"
     assert reasons("<html>\n no") == "<html> no"
     assert reasons("[]") == "[]"
+
+
+def test_grow_converts_and_then_adds(script: Script) -> None:
+    script("up", "--nodes", "1", "--kafka")
+    script.flyq("admin", "topics", "create", "orders")
+    script.flyq("produce", "orders", "kept")
+    assert "from 3 to 32" in script("grow", "--nodes", "2", code=2)
+    assert len(set(re.findall(r"kafka: (.*)", script("grow", "--nodes", "4"))[0].split(","))) == 4
+    assert "decommission" in script("grow", "--nodes", "3", code=2)
+    assert script.flyq("admin", "raft", "status").count("observer") == 1
+    script.flyq("admin", "topics", "alter", "orders", "--replication-factor", "3", "--yes", "--wait")
+    script("stop", "1")
+    assert script.flyq("consume", "orders", "-o", "start", "-n", "1") == "kept\n"

@@ -60,6 +60,7 @@ class Cluster:
         self.digest = 0
         self.counts: dict[str, int] = {}
         self._heap: list[tuple[int, int, str, tuple[Any, ...]]] = []
+        self._heard: dict[tuple[int, int], int] = {}  # (node, leader): when it last handled an append or chunk
         self._order = 0
         self._tickets = 0
         for node in self.nodes[self.world.nodes :]:  # observers join a running cluster with an empty disk
@@ -185,6 +186,8 @@ class Cluster:
     def handle(self, node: Node, event: Event) -> None:
         assert node.machine is not None
         self.note(node.number, event)
+        if isinstance(event, Received) and isinstance(event.message, Append | SnapshotChunk):
+            self._heard[node.number, event.peer] = self.now
         node.machine.handle(event, node.clock(self.now))
 
     def act(self, node: Node) -> None:
@@ -253,6 +256,11 @@ class Cluster:
             and other.machine.has_lease(other.clock(self.now))
         ]
         demand(len(holders) < 2, f"RF10: {holders} hold leases at once")
+        for holder in holders:
+            heard = sum(self.now - self._heard.get((each.number, holder), -SECOND) < SECOND for each in self.voters)
+            demand(
+                heard + 1 >= self.checker.majority, f"RF10: {holder} holds a lease that {heard} other voters support"
+            )
 
     def _check_matches(self, machine: Machine) -> None:
         """RF1: every matchIndex is at most what is durable there."""

@@ -36,7 +36,7 @@ class AlterBrokerHandler:
 
     def _command(self, message: AlterBrokerRequest) -> Command:
         broker_id = message.broker_id
-        voters = raft_of(self._context).voters()
+        voters = raft_of(self._context).voters
         if message.action == "resume":
             return DrainBroker(broker_id, draining=False)
         if broker_id in voters:

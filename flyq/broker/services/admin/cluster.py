@@ -51,7 +51,7 @@ class DescribeClusterHandler:
         image = context.image()
         counts = self._counts(image)
         addresses = brokers(context, image, request.peer)
-        voters = raft_of(context).voters()
+        voters = raft_of(context).voters
         return Reply(
             DescribeClusterResponse(
                 cluster_id=context.cluster_id,
