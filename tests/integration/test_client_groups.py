@@ -159,7 +159,7 @@ async def test_manual_commits(broker: FakeBroker, groups: FakeGroups, client: Cl
             with pytest.raises(e.UsageError):
                 await consumer.commit({PLACES[0]: OffsetAndMetadata(wrong)})  # type: ignore[arg-type]
         with pytest.raises(e.UsageError, match="metadata"):
-            await consumer.commit({PLACES[0]: OffsetAndMetadata(1, "x" * 1025)})
+            await consumer.commit({PLACES[0]: OffsetAndMetadata(1, "x" * 4097)})
         with pytest.raises(e.CommitFailed):
             await consumer.commit({TopicPartition("t", 9): 1})
 

@@ -10,7 +10,7 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.groups import GroupDirectory
 from flyq.groups.members import KafkaHeartbeat
 from flyq.metadata.image.group_image import GroupState
-from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidRequest, UnknownMember
+from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidPattern, InvalidRequest, UnknownMember
 from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
 from flyq.model.messages.core import Result, error_fields
 from flyq.model.messages.group import JOIN, LEAVE, Subscription, short_epoch
@@ -117,7 +117,7 @@ class ConsumerHeartbeatHandler:
                 names = await self._directory.driver.patterns.match(
                     subscription.pattern, self._context.image().topics, timeout
                 )
-            except BrokerBusy:
+            except (BrokerBusy, InvalidPattern):
                 if changed:
                     raise
                 return None

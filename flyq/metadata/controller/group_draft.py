@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 
 from flyq.metadata.image.group_image import (
     DELETED_TOPIC_COST,
@@ -105,6 +106,11 @@ class GroupDraft:
         if self._members and member_id in self._members:
             return self._members[member_id]
         return self._base.members.get(member_id)
+
+    @cached_property
+    def had_kafka_members(self) -> bool:
+        """Whether a Kafka client was a member before this command."""
+        return any(member.kafka or member.classic for member in self._base.members.values())
 
     def of_instance(self, instance: bytes) -> MemberState | None:
         """The static member of this name."""

@@ -126,6 +126,8 @@ def _refused_nonmember(
     there = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
+            if current is None and group.had_kafka_members:
+                return GroupHasMembers.code  # they would take it for a commit, and might skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
             there = 0

@@ -15,7 +15,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.image.delta import GroupsDelta, delta_between, groups_delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, OutcomeUnknown
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages.group import GroupHeartbeatRequest
 from flyq.replica.core.lease import BEAT_SECONDS, Lease
@@ -91,16 +91,20 @@ class Broker:
         if mine is not None and mine.incarnation == self.incarnation and mine.nonce == self.nonce():
             self.state = UP
             self.lease = Lease(self.incarnation)
-            self.coordinator = GroupCoordinator(self.id, self.image, self.moment())
+            self.coordinate()
             self.beat(life)
             return
         self.incarnation = max(self.incarnation, mine.incarnation if mine else 0) + 1
         tried = [(self.incarnation, self.nonce())]
-        command = RegisterBroker(
-            self.id, self.incarnation, self.nonce(), _ENDPOINTS, None, tried, level=START_OFFSETS_LEVEL
-        )
+        command = RegisterBroker(self.id, self.incarnation, self.nonce(), _ENDPOINTS, None, tried, level=HIGHEST_LEVEL)
         self.propose(command, lambda index, reply: self.register(life))
         self.world.after(2.0, self.register, life)
+
+    def coordinate(self) -> None:
+        self.coordinator = GroupCoordinator(self.id, self.image, self.moment())
+
+    def metadata(self, delta: GroupsDelta, topics: list[str] | None) -> None:
+        self.coordinator.metadata(self.image, delta, topics, self.moment())
 
     def nonce(self) -> bytes:
         return b"%4d%8d" % (self.id, self.incarnation)
@@ -193,7 +197,7 @@ class Broker:
         if self.coordinator is not None and outcome.records:
             moved = delta_between(outcome.before, outcome.after, outcome.records)
             topics = [p.topic.name for p in (*moved.appeared, *moved.vanished)]
-            self.coordinator.metadata(self.image, delta, topics, self.moment())
+            self.metadata(delta, topics)
         for told in self.waiting.pop(self.applied, ()):
             told(self.applied, outcome.reply)
         self.read()
@@ -217,7 +221,7 @@ class Broker:
             for partition in self.image.groups.partitions:
                 self.logs.setdefault(partition.number, OffsetsLog()).rebuild(partition)
         if self.coordinator is not None:
-            self.coordinator.metadata(self.image, delta, None, self.moment())
+            self.metadata(delta, None)
         for index in [index for index in self.waiting if index <= self.applied]:
             for told in self.waiting.pop(index):
                 told(index, self.world.consensus.committed[index - 1][1].reply)

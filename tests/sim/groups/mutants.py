@@ -20,12 +20,14 @@ import msgspec
 from flyq.client.group.member import GroupMember
 from flyq.groups import coordinator as coordinator_module
 from flyq.groups.active import ActiveGroup
+from flyq.groups.classic import coordinator as classic
+from flyq.groups.classic.group import ClassicGroup
 from flyq.groups.coordinator import GroupCoordinator
-from flyq.groups.members import ActiveMember
+from flyq.groups.members import ActiveKafkaMember, ActiveMember, MemberResponse
 from flyq.groups.offsets_log import Step
-from flyq.metadata.commands.group_commands import ExpireOffsets, SetMember
+from flyq.metadata.commands.group_commands import ExpireOffsets, SetClassicGroup, SetMember
 from flyq.metadata.controller import brokers as broker_commands
-from flyq.metadata.controller import controller, coordinators, group_membership, group_offsets
+from flyq.metadata.controller import controller, coordinators, group_membership, group_offsets, kafka_groups
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.image import replay
 from flyq.metadata.image.tombstones import Tombstones
@@ -387,6 +389,88 @@ def o5_epochs_are_not_kept() -> Patches:
     yield replay, "_remembered", lambda epochs: (epochs[0],) if len(epochs) > 1 else epochs
 
 
+# -- Kafka clients (O6-O9) ------------------------------------------------------------------------------------
+
+
+@mutant
+def o6_responses_are_not_held() -> Patches:
+    """O6: members get generations and assignments that are not stored yet."""
+    store = classic.ClassicCoordinator._store
+
+    def respond_first(self: Any, entry: Any, moment: Any) -> None:
+        self._out += [MemberResponse(token, response) for token, _, response in entry.group.responses]
+        entry.group.responses.clear()
+        store(self, entry, moment)
+
+    yield classic.ClassicCoordinator, "_store", respond_first
+
+
+@mutant
+def o6_delayed_commands_are_applied() -> Patches:
+    """O6: `previous` is not compared."""
+
+    def apply(image: Any, index: int, command: SetClassicGroup) -> Any:
+        state = image.groups.group(command.group)
+        command = msgspec.structs.replace(command, previous=state.classic_index if state else 0)
+        return kafka_groups.set_classic_group(image, index, command)
+
+    yield controller, "_HANDLERS", {**controller._HANDLERS, SetClassicGroup: apply}
+
+
+@mutant
+def o6_failover_forgets_members() -> Patches:
+    """O6: a new coordinator starts with an empty group."""
+    restore = classic.restore
+    yield classic, "restore", lambda state, now: ClassicGroup(restore(state, now).generation, (), now)
+
+
+@mutant
+def o7_join_does_not_wait() -> Patches:
+    """O7: a generation starts before all members have rejoined."""
+    yield ClassicGroup, "_all_joined", lambda self, now: True
+
+
+@mutant
+def o7_sessions_never_expire() -> Patches:
+    """O7: silent members stay."""
+    yield ClassicGroup, "_deadline", lambda self, member: float("inf")
+
+
+@mutant
+def o8_absent_means_released() -> Patches:
+    """O8: a partition that was sent but is not reported yet counts as released."""
+    yield ActiveKafkaMember, "sent", lambda self, assigned: None
+
+
+@mutant
+def o8_null_means_nothing_owned() -> Patches:
+    """O8: a heartbeat without a partition list confirms every revocation."""
+    heard = ActiveKafkaMember.heard
+    yield (
+        ActiveKafkaMember,
+        "heard",
+        lambda self, state, r: heard(self, state, msgspec.structs.replace(r, reports_owned=True)),
+    )
+
+
+@mutant
+def o9_members_are_not_fenced() -> Patches:
+    """O9: any generation or epoch may commit."""
+    yield kafka_groups, "_check_member", lambda group, commit, key: OK_CODE
+
+
+@mutant
+def o9_old_coordinators_commit() -> Patches:
+    """O9: the leader epoch of a commit is ignored."""
+    yield kafka_groups, "_check_coordinator", lambda image, commit: OK_CODE
+
+
+@mutant
+def o9_commits_are_not_ordered() -> Patches:
+    """O9: a delayed commit replaces a newer one."""
+    yield kafka_groups, "_is_superseded", lambda seq, current: False
+
+
 @contextmanager
 def switched_off(name: str) -> Iterator[None]:
     """The rule is off within."""
@@ -401,7 +485,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
     with switched_off(name):
         for number in range(seeds):
             try:
-                run_seed(first + number, steps_each)
+                run_seed(first + number, steps_each, kafka=name.startswith(("o6", "o7", "o8", "o9")))
             except AssertionError as error:
                 return number + 1, str(error).partition("\n")[0]
     return None

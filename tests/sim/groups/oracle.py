@@ -27,6 +27,7 @@ Key = tuple[int, int]
 Register = tuple[bytes, Key]
 COORDINATED = (
     g.JoinGroup, g.SetMember, g.RemoveMember, g.SetGroup, g.DeleteGroup, g.ResetOffsets, g.ExpireOffsets,
+    g.SetClassicGroup,
 )  # fmt: skip
 
 
@@ -124,6 +125,8 @@ class Oracle:
                 require(entry is not None, "a commit took an offset away")
                 assert entry is not None
                 self._commit_allowed(command, outcome, group_id, key, old, was, entry)
+            elif isinstance(command, g.CommitKafkaOffsets):
+                self.world.counts["kafka commit"] += 1  # checked by KafkaOracle
             elif isinstance(command, g.ResetOffsets):
                 require(not len(old.members), "O4: a reset under members")
                 if entry is not None:

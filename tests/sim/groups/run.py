@@ -1,6 +1,6 @@
 """Run the simulation of consumer groups over many seeds:
 
-    python -m tests.sim.groups.run --seeds 1000 --first 0 --steps 3000
+    python -m tests.sim.groups.run --seeds 1000 --first 0 --steps 3000 [--kafka]
 
 Prints seeds, steps, steps a second and violations; a failing seed with its last events and the command that replays
 it. Exit code 1 if one failed.
@@ -10,20 +10,22 @@ from __future__ import annotations
 
 import random
 import sys
+from argparse import BooleanOptionalAction
 from unittest.mock import patch
 
 from flyq.metadata.image import group_configs
 from tests.sim.groups.faults import Faults
+from tests.sim.groups.kafka_world import KafkaFaults, KafkaWorld
 from tests.sim.groups.world import World
 from tests.sim.seeds import run_seeds, seed_options
 
 STEPS = 3000
 
 
-def run_seed(seed: int, steps: int = STEPS) -> World:
+def run_seed(seed: int, steps: int = STEPS, kafka: bool = False) -> World:
     """One run, healed at its end. Raises `AssertionError` that says how to replay it."""
-    world = World(seed)
-    faults = Faults(world)
+    world = KafkaWorld(seed) if kafka else World(seed)
+    faults = KafkaFaults(world) if kafka else Faults(world)
     session = random.Random(seed).choice((3_000, 3_000, 6_000, 12_000, 45_000))
     numbers = {**group_configs.NUMBERS, group_configs.SESSION_MS: (session, 1_000, 1_800_000)}
     try:
@@ -36,15 +38,18 @@ def run_seed(seed: int, steps: int = STEPS) -> World:
         raise AssertionError(
             f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{story}\n"
             f"replay: python -m tests.sim.groups.run --first {seed} --seeds 1 --steps {steps}"
+            f" --{'kafka' if kafka else 'no-kafka'}"
         ) from error
     return world
 
 
 def main() -> int:
-    options = seed_options("Seeded simulation of consumer groups", STEPS).parse_args()
+    parser = seed_options("Seeded simulation of consumer groups", STEPS)
+    parser.add_argument("--kafka", action=BooleanOptionalAction, help="add Kafka clients (default: every third seed)")
+    options = parser.parse_args()
 
     def run(seed: int) -> World:
-        world = run_seed(seed, options.steps)
+        world = run_seed(seed, options.steps, seed % 3 == 0 if options.kafka is None else options.kafka)
         world.counts["rebuild"] += sum(
             log.rebuilds for broker in world.brokers.values() for log in broker.logs.values()
         )

@@ -29,6 +29,16 @@ def test_no_invariant_is_violated(ahead: Sequence[str]) -> None:
     assert not any(ahead), "\n".join(ahead)
 
 
+@pytest.mark.ahead(*seed_calls(partial(run_seed, steps=2000, kafka=True), 6))
+def test_no_invariant_is_violated_with_kafka_clients(ahead: Sequence[str]) -> None:
+    assert not any(ahead), "\n".join(ahead)
+
+
+@pytest.mark.parametrize("name", ["o6_responses_are_not_held", "o7_join_does_not_wait", "o8_null_means_nothing_owned"])
+def test_kafka_mutant_is_detected(name: str) -> None:
+    assert hunt(name, FIRST, 40, 2000) is not None
+
+
 def test_found() -> None:
     """A consumer that stood still was stopped again, for less: it was thought awake while it still slept (the
     simulation's mistake)."""

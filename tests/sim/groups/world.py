@@ -62,6 +62,9 @@ def broker_answered(broker: Broker, life: int, beat: BrokerHeartbeat) -> None:
 class World:
     """See the module. `steps` counts what was applied, asked, handed out or broken."""
 
+    broker_type = Broker
+    oracle_type = Oracle
+
     def __init__(self, seed: int, brokers: int = 3) -> None:
         self.seed = seed
         self.rng = random.Random(seed)
@@ -79,10 +82,10 @@ class World:
         self.proposal_loss = self.proposal_copies = 0.0
         self.snapshot_rate = 0.02
         self.consensus = Consensus()
-        self.oracle = Oracle(self)
+        self.oracle = self.oracle_type(self)
         self.consumers: list[Consumer] = []
         self.strangers: list[Stranger] = []
-        self.brokers = {n: Broker(self, n) for n in range(1, brokers + 1)}
+        self.brokers = {n: self.broker_type(self, n) for n in range(1, brokers + 1)}
         self.judge = Judge(self)
         for broker in self.brokers.values():
             broker.start()
