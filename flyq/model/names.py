@@ -8,6 +8,7 @@ from flyq.model.errors import InternalTopic, InvalidName
 from flyq.model.limits import MAX_TOPIC_NAME
 
 _TOPIC = re.compile(r"[A-Za-z0-9._-]+\Z")
+_TEXT_MEMBER = re.compile(rb"(?![0-9A-Fa-f ]*\Z)[ -~]{17,}\Z")
 INTERNAL_PREFIX = "__"
 
 
@@ -40,6 +41,11 @@ def check_changeable(name: str) -> None:
 def group_text(group: bytes) -> str:
     """A group's id for people: text; what is none, and backslashes, so that no two ids look alike, as `\\xNN`."""
     return group.replace(b"\\", b"\\x5c").decode(errors="backslashreplace")
+
+
+def member_text(member: bytes) -> str:
+    """Display a member id: the text of a Kafka client's id, or hexadecimal for the 16 bytes of a native one."""
+    return member.decode() if _TEXT_MEMBER.match(member) else member.hex()
 
 
 def terminal_text(text: str) -> str:

@@ -10,6 +10,7 @@ from typing import cast
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import brokers
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.commits import Done
@@ -17,8 +18,8 @@ from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, CreateOffsetsTopic
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
 from flyq.metadata.machine import Outcome
-from flyq.model.errors import InvalidRequest, NotAvailable, NotCoordinator, NotReady
-from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
+from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
+from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest
@@ -50,6 +51,7 @@ class GroupDirectory:
     def __init__(self, context: ClusterContext, driver: GroupDriver | None) -> None:
         self._context = context
         self._driver = driver
+        self._kafka_level = KafkaLevel(context)
         self._creating: asyncio.Lock | None = None
 
     @property
@@ -79,12 +81,8 @@ class GroupDirectory:
         return found
 
     async def kafka_groups(self, feature: str = "groups of Kafka clients") -> GroupsImage:
-        """Like `groups`, at `KAFKA_LEVEL`. Raises `InvalidRequest`, naming `feature`, while a broker is too old."""
-        if self._context.image().feature_level < KAFKA_LEVEL:
-            deadline = asyncio.get_running_loop().time() + CREATE_SECONDS
-            await Proposer(self._context).raise_level(KAFKA_LEVEL, deadline)
-            if self._context.image().feature_level < KAFKA_LEVEL:
-                raise InvalidRequest(f"{feature} need feature level {KAFKA_LEVEL}; upgrade all brokers")
+        """Like `groups`, at `KAFKA_LEVEL`. Raises `NotAvailable`, naming `feature`, while a broker is too old."""
+        await self._kafka_level.activate(feature)
         return await self.groups()
 
     async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:

@@ -24,15 +24,15 @@ class KafkaLevel:
         """Whether magic 2 batches may be stored."""
         return self._context.image().feature_level >= KAFKA_LEVEL
 
-    async def activate(self) -> None:
-        """Raise the cluster's feature level if necessary. Raises `NotAvailable`."""
+    async def activate(self, feature: str = "records from Kafka clients") -> None:
+        """Raise the cluster's feature level if necessary. Raises `NotAvailable`, naming `feature`."""
         if self.is_active:
             return
         if self._attempt is None or self._attempt.done():
             self._attempt = asyncio.create_task(self._propose())
         reason = await asyncio.shield(self._attempt)
         if reason:
-            raise NotAvailable(f"records from Kafka clients need feature level {KAFKA_LEVEL}: {reason}")
+            raise NotAvailable(f"{feature} need feature level {KAFKA_LEVEL}: {reason}")
 
     async def _propose(self) -> str:
         """Return why the level is not active, or an empty string."""

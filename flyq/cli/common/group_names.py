@@ -12,6 +12,7 @@ from flyq.cli.common.options import matching
 from flyq.cli.common.terminal import escaped
 from flyq.model.errors import FlyqError, UnknownGroup, UnknownMember, UsageError
 from flyq.model.limits import MAX_GROUP_ID
+from flyq.model.names import member_text as member_text
 
 _ESCAPE = re.compile(rb"\\x([0-9A-Fa-f]{2})")
 
@@ -47,19 +48,16 @@ def unknown_group(group: bytes) -> FlyqError:
     return UnknownGroup(f"there is no group {id_text(group)}; see flyq admin groups list")
 
 
-def member_text(member: bytes) -> str:
-    """Members' ids are random: hexadecimal."""
-    return member.hex()
-
-
 def member_bytes(text: str) -> bytes:
     """The id of a member as `describe` shows it. Raises `UsageError`."""
     try:
         member = bytes.fromhex(text)
     except ValueError:
-        member = b""
+        member = text.encode() if text.isascii() and member_text(text.encode()) == text else b""
     if not member:
-        raise UsageError(f"a member ID must be hexadecimal, as shown by describe --members, not {text!r}")
+        raise UsageError(
+            f"a member ID must be hexadecimal or a Kafka client's, as shown by describe --members, not {text!r}"
+        )
     return member
 
 

@@ -19,7 +19,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
 from flyq.model.messages.history import GroupTrend
-from flyq.model.names import group_text
+from flyq.model.names import group_text, member_text
 from flyq.protocol import apis
 from flyq.records.header import ALL_FORMATS
 from flyq.records.reader import first_timestamp
@@ -182,7 +182,7 @@ def _broker(number: int) -> int | None:
 
 def _member(member: o.MemberInfo, names: dict[int, str]) -> dict[str, Any]:
     return {
-        "member": member.member.hex(),
+        "member": member_text(member.member),
         "epoch": member.epoch,
         "client_id": member.client_id,
         "host": member.host,

@@ -10,6 +10,7 @@ from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, o
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
 from flyq.model.errors import FlyqError, GroupFull, NotAuthorized
+from flyq.model.limits import MAX_MEMBER_ID
 from flyq.model.messages.kafka_group import (
     DeleteOffsetsRequest,
     KafkaCommitRequest,
@@ -41,7 +42,7 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
         message = KafkaCommitRequest(
             group_id(request.group_id),
             offsets,
-            request.member_id.encode(),
+            request.member_id.encode()[:MAX_MEMBER_ID],  # a longer id is unknown, not invalid
             request.generation_id_or_member_epoch,
             optional_bytes(request.group_instance_id),
         )

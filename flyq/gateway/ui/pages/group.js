@@ -5,7 +5,8 @@ import { Plot } from "../plot.js";
 import { Table } from "../table.js";
 import { groupState } from "./groups.js";
 
-const short = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(0, 6)}`;
+// The IDs of classic Kafka members begin with the client ID and end with a UUID.
+const short = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(-36).slice(0, 6)}`;
 
 export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;

@@ -53,6 +53,9 @@ def test_by_name_and_by_expression() -> None:
 
 def test_members() -> None:
     assert member_bytes(member_text(b"\x00\xff")) == b"\x00\xff"
+    assert member_text(b"rdkafka-0a1b2c3d-4e5f") == "rdkafka-0a1b2c3d-4e5f"
+    for member in (b"rdkafka-0a1b2c3d-4e5f", b"ab" * 11, b"\x1b" * 20):
+        assert member_bytes(member_text(member)) == member
     for text in ("", "xyz", "abc"):
         with pytest.raises(UsageError, match="hexadecimal"):
             member_bytes(text)
