@@ -55,6 +55,9 @@ async def test_add_replace_and_remove(tmp_path: Path) -> None:
         await cluster.in_sync()
         await round_trip(client, b"replaced")
 
+        await client.admin.drain_broker(4)
+        assert "broker 4 kept" in await shell(cluster, "flyq admin brokers decommission 4 --cancel")
+        assert not await client.admin.drain_broker(4, cancel=True)
         four.wanted = False
         assert "broker 4 removed" in await shell(cluster, procedure("Removing a broker"))
         assert await four.gone() == 1
