@@ -44,15 +44,19 @@ class LocalCluster:
         directory: An empty directory for configuration, data and logs. The caller removes it.
         size: Number of voters: 1, 3 or 5. `add_broker` adds further brokers.
         clock: Time source; the system clock by default.
+        kafka: Also accept Kafka clients.
 
     Attributes:
         ids: The broker IDs, starting at 1.
         bootstrap: The bootstrap servers, set on entry.
+        kafka_bootstrap: The same for Kafka clients; empty without `kafka`.
     """
 
-    def __init__(self, directory: str, size: int = 3, *, clock: Clock | None = None) -> None:
+    def __init__(self, directory: str, size: int = 3, *, clock: Clock | None = None, kafka: bool = False) -> None:
         self.ids = list(range(1, size + 1))
         self.bootstrap = ""
+        self.kafka_bootstrap = ""
+        self._kafka = kafka
         self._directory = directory
         self._last_id = size
         self._leaving: set[int] = set()
@@ -77,15 +81,16 @@ class LocalCluster:
         await self._close()
 
     async def _start_all(self) -> None:
-        ports = free_ports(3 * len(self.ids))
+        ports = free_ports(4 * len(self.ids))
         brokers = [
             f"{number}@127.0.0.1:{client}:{peer}:{raft}"
-            for number, client, peer, raft in zip(self.ids, ports[::3], ports[1::3], ports[2::3], strict=True)
+            for number, client, peer, raft in zip(self.ids, ports[::4], ports[1::4], ports[2::4], strict=True)
         ]
-        plan = make_plan(brokers, security=False)
+        plan = make_plan(brokers, security=False, kafka_ports=ports[3::4] if self._kafka else ())
         now = datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
         write_cluster(OsFileSystem(), self._directory, plan, now)
         self.bootstrap = plan.bootstrap_servers
+        self.kafka_bootstrap = plan.kafka_bootstrap_servers
         for broker_id in self.ids:
             await self.launch(broker_id)
         await self.connected()

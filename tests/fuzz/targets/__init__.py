@@ -6,6 +6,7 @@ from tests.fuzz.target import Target
 from tests.fuzz.targets import (
     compiled,
     kafka_records,
+    kafka_requests,
     metadata,
     peers,
     protocol,
@@ -24,6 +25,7 @@ TARGETS: tuple[Target, ...] = (
     *kafka_records.TARGETS,
     *compiled.TARGETS,
     *protocol.TARGETS,
+    *kafka_requests.TARGETS,
     *peers.TARGETS,
     *metadata.TARGETS,
     *raft.TARGETS,

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
+from subprocess import PIPE
 
 import aiokafka
 import confluent_kafka
@@ -87,32 +91,51 @@ async def test_a_transactional_producer_fails_without_retrying(tmp_path: Path) -
             await asyncio.to_thread(begin, broker.kafka_address)
 
 
+PYTHON_PRODUCER = """
+import sys, kafka
+with kafka.KafkaProducer(bootstrap_servers=sys.argv[1], enable_idempotence=True, batch_size=300) as producer:
+    print(producer.partitions_for("t"), flush=True)
+    for future in [producer.send("t", line, b"3") for line in sys.stdin.buffer]:
+        future.get(60)
+"""
+
+
+@asynccontextmanager
+async def python_producer(address: str) -> AsyncIterator[asyncio.StreamWriter]:
+    """In its own process: kafka-python leaks sockets that fail to connect, and the warning would fail a later test."""
+    command = sys.executable, "-c", PYTHON_PRODUCER, address
+    process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE)
+    try:
+        await process.stdout.readline()
+        yield process.stdin
+    finally:
+        process.stdin.close()
+        await process.communicate()
+    assert process.returncode == 0
+
+
 async def test_leader_changes_lose_duplicate_and_reorder_nothing(tmp_path: Path) -> None:
     rounds, each, errors = 3, 600, []
     async with KafkaCluster(tmp_path) as cluster:
         await (await cluster.client()).admin.create_topics(["t"])
         address = cluster.kafka_bootstrap
         reading = asyncio.create_task(asyncio.to_thread(confluent_read, address, 3 * rounds * each))
-        first = confluent_kafka.Producer(
-            {"bootstrap.servers": address, "enable.idempotence": True, "batch.num.messages": 10}
-        )
+        settings = {"bootstrap.servers": address, "enable.idempotence": True, "batch.num.messages": 10}
         second = aiokafka.AIOKafkaProducer(bootstrap_servers=address, enable_idempotence=True)
-        third = kafka.KafkaProducer(bootstrap_servers=address, enable_idempotence=True, batch_size=300)
-        with third:
-            async with second:
+        async with second, python_producer(address) as third:
+            with confluent_kafka.Producer(settings) as first:
                 for start, fault in zip(range(0, rounds * each, each), (None, "stop", "kill"), strict=True):
                     await cluster.in_sync()
                     leader, sent = await cluster.leader("t"), []
                     for number in range(start, start + each):
                         if fault and number == start + each // 2:
                             await getattr(leader, fault)()
-                        value = b"%d" % number
+                        value = b"%d\n" % number
                         first.produce("t", value, b"1", on_delivery=lambda error, _: errors.append(error))
-                        sent.append((await second.send("t", value, b"2"), third.send("t", value, b"3")))
+                        sent.append(await second.send("t", value, b"2"))
+                        third.write(value)
                     assert await asyncio.to_thread(first.flush, TIMEOUT) == 0 and not any(errors)
-                    for future, blocking in sent:
-                        await future
-                        blocking.get(TIMEOUT)
+                    await asyncio.gather(*sent)
                     if fault == "stop":
                         await leader.start()
         records = await reading

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import struct
 from pathlib import Path
@@ -9,10 +10,13 @@ from pathlib import Path
 import pytest
 
 from flyq.app.config import KafkaSection, LimitsSection
+from flyq.host.ports import free_ports
 from flyq.kafka.codec import decode
 from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
+from flyq.model.errors import BrokerUnreachable
 from tests.support.kafka import kafka_broker, raw_client, request_bytes, sized
+from tests.support.kafka_requests import fetch_request
 
 
 def named(*names: str, create: bool = True) -> MetadataRequest:
@@ -70,6 +74,38 @@ async def test_invalid_requests_close_the_connection(tmp_path: Path, caplog: pyt
                 raw.writer.write(data)
                 assert await raw.is_closed() and reason in caplog.text
     assert registry.budget.used == 0
+
+
+async def test_the_native_port_explains_itself_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with kafka_broker(tmp_path) as broker:
+        for request in (ApiVersionsRequest(), MetadataRequest()):
+            async with raw_client(broker.address) as raw:
+                raw.send(request)
+                assert await raw.is_closed()
+    assert caplog.text.count("start the broker with --kafka") == 1
+
+
+async def test_a_stop_answers_waiting_fetches_and_leaves_nothing(tmp_path: Path) -> None:
+    tasks = asyncio.all_tasks()
+    async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
+        registry = broker.core.registry
+        await raw.call(named("t"))
+        raw.send(fetch_request("t", 60_000), 12)
+        async with asyncio.timeout(60):
+            while not registry.budget.used:  # noqa: ASYNC110
+                await asyncio.sleep(0)
+        await broker.stop()
+        assert (await raw.receive()).responses and await raw.is_closed()
+    assert not registry.connections and registry.budget.used == 0 and asyncio.all_tasks() == tasks
+
+
+async def test_the_advertised_address_and_a_port_in_use(tmp_path: Path) -> None:
+    [port] = free_ports(1)
+    section = KafkaSection(True, port, "broker.example:1234")
+    async with kafka_broker(tmp_path, kafka=section), raw_client(f"127.0.0.1:{port}") as raw:
+        assert [(node.host, node.port) for node in (await raw.call(named())).brokers] == [("broker.example", 1234)]
+        with pytest.raises(BrokerUnreachable, match="--kafka-port"):
+            await kafka_broker(tmp_path / "other", kafka=section).start()
 
 
 async def test_both_ports_share_the_connection_limit(tmp_path: Path) -> None:

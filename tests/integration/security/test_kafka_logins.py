@@ -27,7 +27,7 @@ PASSWORD = "password of shop"
 
 
 @pytest.fixture
-async def secure(secure: Any) -> Any:
+async def secure(monkeypatch: pytest.MonkeyPatch, secure: Any) -> Any:
     await secure.broker.stop()
     await secure.start(FLYQ_KAFKA__ENABLED="true", FLYQ_KAFKA__PORT="0")
     await secure.user("shop", [Acl("User:shop", Operation.WRITE, ResourceKind.TOPIC, "t")])
@@ -131,6 +131,7 @@ async def test_acls_apply_and_revocation_closes_connections(secure: Any) -> None
 
 async def test_quotas_apply(secure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.01)
+    monkeypatch.setattr("flyq.model.limits.GOODBYE_TIMEOUT_MS", 10)
     async with secure.connect() as client:
         await client.admin.alter_quota("User:shop", {"connections": 1, "bytes_in_per_second": 1024})
     async with logged_in(secure) as raw, connect(secure) as second:
