@@ -47,11 +47,13 @@ class FlyqCluster:
 
     async def launch(self, *, apart: bool = False) -> None:
         """Execute all brokers; do not wait for them. `apart`: see `Child.start`."""
+        environment = broker_environment(self._accelerator)
         for broker in self.brokers:
-            environment = broker_environment(self._kafka_ports.get(broker, 0), self._accelerator)
             config = str(self.folder / str(broker) / "flyq.toml")
             log = self.folder / f"{broker}.log"
-            command = (sys.executable, "-m", "flyq", "serve", "-c", config)
+            command = [sys.executable, "-m", "flyq", "serve", "-c", config]
+            if self._kafka_ports:
+                command += ["--kafka-port", str(self._kafka_ports[broker])]
             self._children[broker] = await Child.start(*command, log=log, environment=environment, apart=apart)
 
     async def serving(self) -> None:

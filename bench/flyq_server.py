@@ -30,7 +30,7 @@ class FlyqServer:
     async def start(cls, data_dir: Path, port: int = 0, kafka_port: int = 0, accelerator: bool = True) -> FlyqServer:
         """Start `flyq dev` on a port of 127.0.0.1 (0 = any free one) and wait until it says that it is ready. Raises
         `RuntimeError` with what it said instead."""
-        child = await _execute(data_dir, port, broker_environment(kafka_port, accelerator))
+        child = await _execute(data_dir, port, kafka_port, accelerator)
         server = cls(child, await child.line(READY, _START_SECONDS), data_dir)
         if kafka_port:
             server.kafka_address = f"127.0.0.1:{kafka_port}"
@@ -71,21 +71,22 @@ class FlyqServer:
     async def crash(self) -> None:
         """Kill it and execute it again at the same address; do not wait for it."""
         await self._child.kill()
-        self._child = await _execute(self.data_dir, int(self.address.rpartition(":")[2]), broker_environment())
+        self._child = await _execute(self.data_dir, int(self.address.rpartition(":")[2]))
 
 
-def broker_environment(kafka_port: int = 0, accelerator: bool = True) -> dict[str, str]:
-    """Return this process's environment without broker settings, plus a Kafka listener if a port is given."""
+def broker_environment(accelerator: bool) -> dict[str, str]:
+    """Return this process's environment without FlyQ's settings, except the choice of accelerator."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
-    if kafka_port:
-        environment |= {"FLYQ_KAFKA__ENABLED": "true", "FLYQ_KAFKA__PORT": str(kafka_port)}
     if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if accelerator else "1":
         environment["FLYQ_NO_EXTENSIONS"] = disabled
     return environment
 
 
-async def _execute(data_dir: Path, port: int, environment: dict[str, str]) -> Child:
-    command = (sys.executable, "-m", "flyq", "dev", "--port", str(port), "--data-dir", str(data_dir))
+async def _execute(data_dir: Path, port: int, kafka_port: int = 0, accelerator: bool = True) -> Child:
+    environment = broker_environment(accelerator)
+    command = [sys.executable, "-m", "flyq", "dev", "--port", str(port), "--data-dir", str(data_dir)]
+    if kafka_port:
+        command += ["--kafka-port", str(kafka_port)]
     return await Child.start(*command, log=data_dir.parent / f"{data_dir.name}.log", environment=environment)
 
 

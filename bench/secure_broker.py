@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
-import os
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import flyq
+from bench.flyq_server import broker_environment
 from bench.process import Child
 from flyq.app.config import ClientSection, load_settings
 from flyq.app.new_cluster import make_plan, write_cluster
@@ -80,7 +80,7 @@ async def secure_broker(folder: Path) -> AsyncIterator[tuple[Target, int]]:
     ports = free_ports(3)
     plan = make_plan([f"1@127.0.0.1:{':'.join(map(str, ports))}"])
     write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
+    environment = broker_environment(accelerator=True)
     command = (sys.executable, "-m", "flyq", "serve", "-c", str(folder / "1" / "flyq.toml"))
     child = await Child.start(*command, log=folder / "broker.log", environment=environment)
     try:
