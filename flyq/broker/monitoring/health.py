@@ -98,7 +98,7 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         more = f" and {len(paths) - _SHOWN_PATHS} more" if len(paths) > _SHOWN_PATHS else ""
         found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
     for error in facts.removal_errors[:_SHOWN]:
-        found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted topic: {error}"))
+        found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_SHOWN]]
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)

@@ -12,6 +12,7 @@ from flyq.model.errors import InvalidRequest, MetadataConflict, RequestTimedOut,
 from flyq.model.ids import TopicPartition
 from tests.integration.cluster.test_admin_commands import admin as cli
 from tests.support.cluster import ProcessCluster
+from tests.support.scaling import procedure, shell
 from tests.support.timeouts import LONG_SECONDS
 from tests.support.traffic import Traffic
 
@@ -44,7 +45,7 @@ async def test_moves_under_load_survive_restarts(cluster: ProcessCluster) -> Non
         await admin.reassign_partitions({first: [3, 1]}, throttle=1024)
         await cluster.nodes[2].kill()
         await move(cluster, second, [1, 3])
-        await cluster.nodes[2].start()
+        await cluster.start([cluster.nodes[2]])
         await stored_only_on(cluster, second, {1, 3})
         await traffic.acknowledged(5)
         assert [(one.target, one.throttle) for one in await admin.list_reassignments()] == [([3, 1], 1024)]
@@ -97,13 +98,18 @@ async def test_an_operator_throttles_cancels_and_rebalances(cluster: ProcessClus
     await cluster.until(lambda: admin.describe_partitions(unhealthy_only=True), "broker 3 is fenced")
     reasons = (await cli(cluster, "cluster", "health", code=UNHEALTHY))["reasons"]
     assert [row["code"] for row in reasons if row["what"] == "orders-0"] == ["reassignment-stuck"]
-    assert (await cli(cluster, "partitions", "reassign", "--cancel", "-y"))["result"] == "cancelled"
-    await cluster.nodes[3].start()
+    assert "1 reassignment(s) cancelled" in await shell(cluster, procedure("Following, throttling and cancelling"))
+    await cluster.start([cluster.nodes[3]])
     await stored_only_on(cluster, tp, {1})
 
-    done = await cli(cluster, "cluster", "rebalance", "--wait", "-y")
-    assert [one["target"] for one in done["reassignments"]] == [[3], [2]]
+    assert "2 reassignment(s) completed" in await shell(cluster, procedure("Rebalancing"))
+    await stored_only_on(cluster, tp, {3})
     assert (await cli(cluster, "cluster", "rebalance"))["result"] == "unchanged"
     async with asyncio.timeout(LONG_SECONDS):
         assert (await admin.list_offsets({tp: "earliest"}))[tp].offset == 5
         assert sorted([record.offset async for record in client.lookup("orders", "key", b"k7")]) == [7, 40]
+
+    await shell(cluster, procedure("Changing the replication factor"))
+    await stored_only_on(cluster, tp, {1, 2, 3})
+    await shell(cluster, procedure("Choosing the brokers"))
+    await stored_only_on(cluster, tp, {1, 3})
