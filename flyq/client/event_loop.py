@@ -41,8 +41,7 @@ class LoopOwner:
         if threading.get_ident() == self.thread and self._loop.is_running():  # `check_loop` costs a system call
             self._checks += 1
             if self._checks == _CHECKS_PER_BURST:
-                self.verified = True
-                self._loop.call_soon(self._expire)
+                self.verify()
             return
         check_loop(self._loop)
         if self.thread is None:  # Parent and child would use the same sequence numbers.
@@ -53,6 +52,12 @@ class LoopOwner:
             raise UsageError(f"this client's event loop is closed; {_ADVICE}")
         elif self._loop.is_running():
             raise UsageError(f"this client's event loop belongs to another thread; {_ADVICE}")
+
+    def verify(self) -> None:
+        """Set `verified`. The caller must be running in the loop."""
+        if not self.verified:
+            self.verified = True
+            self._loop.call_soon(self._expire)
 
     def _expire(self) -> None:
         self.verified = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import cast
 from weakref import WeakKeyDictionary
 
@@ -23,6 +23,28 @@ def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
     if buffer is None:
         buffer = _shared[loop] = bytearray(RECEIVE_BUFFER)
     return buffer
+
+
+_JOIN_BELOW = 64 * 1024
+"""Copying a smaller buffer costs less than a system call of its own."""
+_JOINED_BYTES = 512 * 1024
+
+
+def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
+    run: list[Buffer] = []
+    size = 0
+    for buffer in buffers:
+        large = len(buffer) >= _JOIN_BELOW
+        if run and (large or size >= _JOINED_BYTES):
+            yield b"".join(run)
+            run, size = [], 0
+        if large:
+            yield buffer
+        else:
+            run.append(buffer)
+            size += len(buffer)
+    if run:
+        yield b"".join(run)
 
 
 class FrameConnection(asyncio.BufferedProtocol):
@@ -75,14 +97,14 @@ class FrameConnection(asyncio.BufferedProtocol):
         self.send_buffers([head, *payload])
 
     def send_buffers(self, buffers: Sequence[Buffer]) -> None:
-        """Queue buffers for sending without copying them."""
+        """Queue buffers for sending. Large ones are not copied."""
         transport = self._transport
         if transport is None:
             return
         if self._joins_writes:
             transport.writelines(buffers)
         else:
-            for buffer in buffers:
+            for buffer in _join_small(buffers):
                 if transport.is_closing():
                     return  # the socket has failed meanwhile: asyncio would log every further write
                 transport.write(buffer)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from itertools import repeat
 from typing import TypeGuard
 
@@ -21,8 +23,10 @@ from flyq.records.header import (
     PREFIX_SIZE,
     BatchHeader,
     computed_crc,
+    parse_header,
+    seal,
 )
-from flyq.records.message import Headers, Message
+from flyq.records.message import Headers, Message, own_headers
 
 RECORD_OVERHEAD = 72
 """CBOR lengths of a key and a value (10 at most below 4 GiB), and about what a record's entries in the columns take in
@@ -30,8 +34,10 @@ memory until they are sealed: who bounds a buffer of tiny records by `size` must
 BODY_OVERHEAD = 32
 """CBOR array heads of the five columns; an upper bound."""
 
-_LARGEST_TIMESTAMP = 2**62
+LARGEST_TIMESTAMP = 2**62
 _LARGE = 4096
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND = timedelta(milliseconds=1)
 
 
 class BatchBuilder:
@@ -70,6 +76,19 @@ class BatchBuilder:
         count = len(self._values)
         headers = [self._headers.get(i) for i in range(count)] if self._headers else None
         return encode_batch(self._timestamps, self._keys, self._values, headers, codec=codec, producer=producer)
+
+
+def check_timestamp(timestamp: int | datetime) -> int:
+    """Return a record's timestamp in milliseconds. A naive `datetime` is local time. Raises `InvalidRecord`."""
+    ms = timestamp
+    if isinstance(timestamp, datetime):
+        with suppress(ValueError, OverflowError, OSError):
+            ms = (timestamp.astimezone(UTC) - _EPOCH) // _MILLISECOND
+    if type(ms) is not int or not 0 <= ms <= LARGEST_TIMESTAMP:
+        raise InvalidRecord(
+            f"timestamp must be an int of milliseconds since 1970 or a datetime from 1970 on, not {timestamp!r}"
+        )
+    return ms
 
 
 def record_size(key: bytes | None, value: bytes | None, headers: Headers | None) -> int:
@@ -127,12 +146,12 @@ def encode_batch(
     base = low = top = timestamps[0]
     if timestamps.count(base) < len(timestamps):
         low, top = min(timestamps), max(timestamps)
-    if low < 0 or top > _LARGEST_TIMESTAMP:
+    if low < 0 or top > LARGEST_TIMESTAMP:
         raise InvalidRecord(f"a timestamp must be in milliseconds since 1970, not {low if low < 0 else top}")
-    deltas = None if low == top else _deltas(timestamps, runs)
+    deltas = None if low == top else timestamp_deltas(timestamps, runs)
     if keys is not None and keys.count(None) == count:
         keys = None
-    if codec == NONE and _are_large(values):
+    if codec == NONE and are_large(values):
         batch = bytearray().join([bytes(HEADER_SIZE), *body_parts(deltas, keys, values, headers, offset_deltas)])
     else:
         batch = bytearray(HEADER_SIZE) + compress(codec, encode_body(deltas, keys, values, headers, offset_deltas))
@@ -141,7 +160,23 @@ def encode_batch(
     return _seal(batch) if checksum else batch
 
 
-def _deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]:
+def finish_batch(batch: bytearray, count: int, base_timestamp: int, max_timestamp: int, checksum: bool) -> bytearray:
+    """Write the header of an uncompressed batch whose body is in place. See `encode_batch` for `checksum`."""
+    HEADER.pack_into(
+        batch, 0, 0, len(batch) - PREFIX_SIZE, 0, MAGIC, 0, NONE, count - 1,
+        base_timestamp, max_timestamp, NO_PRODUCER, -1, -1, count,
+    )  # fmt: skip
+    return _seal(batch) if checksum else batch
+
+
+def compress_batch(plain: bytearray, codec: int) -> bytearray:
+    """Return a compressed copy of an uncompressed batch."""
+    batch = bytearray(HEADER_SIZE) + compress(codec, memoryview(plain)[HEADER_SIZE:])
+    seal(batch, parse_header(plain), codec)
+    return batch
+
+
+def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]:
     """For each record, its distance from the first timestamp."""
     base = timestamps[0]
     deltas = array("q", [timestamp - base for timestamp in timestamps])
@@ -150,7 +185,7 @@ def _deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]
     return array("q", b"".join([deltas[at : at + 1] * length for at, length in enumerate(runs)]))
 
 
-def _are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
+def are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
     """From here on a value's copies cost more than its handling: a batch of 64 x 16 KiB took 179 us through cbor2, 60
     as pieces; at 1 KiB they are equal."""
     first = values[0]
@@ -161,8 +196,9 @@ def build_batch(messages: Iterable[Message], *, now_ms: int, codec: int = NONE) 
     """One batch of messages; those without a timestamp get `now_ms`. Raises `InvalidRecord`, `RecordTooLarge`."""
     builder = BatchBuilder()
     for message in messages:
-        timestamp = now_ms if message.timestamp is None else message.timestamp
-        builder.append(message.key, message.value, message.headers, timestamp)
+        timestamp = now_ms if message.timestamp is None else check_timestamp(message.timestamp)
+        headers = own_headers(message.headers) if isinstance(message.headers, Mapping) else message.headers
+        builder.append(message.key, message.value, headers, timestamp)
     return builder.build(codec)
 
 

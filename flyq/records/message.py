@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import TypeAlias
 
 import msgspec
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 """Header names may repeat; order is kept."""
+HeadersLike: TypeAlias = Headers | Mapping[str, bytes | None]
+"""Headers as a producer accepts them."""
 
 
-def own_headers(headers: Headers) -> Headers:
-    """The same headers, that nobody can change any more: a caller may use his list again while the record waits."""
-    return tuple([(name, value) for name, value in headers])
+def own_headers(headers: HeadersLike) -> Headers:
+    """Return an immutable copy of the headers, as pairs."""
+    return tuple([(name, value) for name, value in (headers.items() if isinstance(headers, Mapping) else headers)])
 
 
 class Message(msgspec.Struct, gc=False):
@@ -22,14 +25,14 @@ class Message(msgspec.Struct, gc=False):
     Attributes:
         value: The value, or None for a tombstone.
         key: The key, or None.
-        headers: `(name, value)` pairs. Names may repeat, and order is preserved.
-        timestamp: Milliseconds since the Unix epoch. The default is the time of sending.
+        headers: A dict, or `(name, value)` pairs in which names may repeat. Order is preserved.
+        timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the time of sending.
     """
 
     value: bytes | None
     key: bytes | None = None
-    headers: Headers | None = None
-    timestamp: int | None = None
+    headers: HeadersLike | None = None
+    timestamp: int | datetime | None = None
 
 
 class StoredRecord(msgspec.Struct, gc=False, frozen=True):

@@ -129,7 +129,7 @@ class Client:
         *,
         acks: Acks = "all",
         enable_idempotence: bool | None = None,
-        linger_ms: float = 0,
+        linger_ms: float | None = None,
         batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,

@@ -12,15 +12,18 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from flyq.client.producer import batch
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import RecordMetadata
+from flyq.host import accelerator
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, UsageError
-from flyq.records.message import Headers
 from flyq.sync.background import Background
 from flyq.sync.deadline import seconds_left
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.producer._records import Handoff
 
 _GRACE = 1.0
 """Seconds for the loop to say whether a record was taken after all."""
@@ -32,7 +35,7 @@ class Delivery:
     """The thread-safe result of sending one record. A timeout while waiting does not cancel the send."""
 
     __slots__ = ("_error", "_event", "_headers", "_inbox", "_inner", "_key", "_partition", "_size", "_tell",
-                 "_timestamp", "_topic", "_value")  # fmt: skip
+                 "_timestamp", "_topic", "_urgent", "_value")  # fmt: skip
 
     def __init__(
         self,
@@ -41,7 +44,7 @@ class Delivery:
         topic: str,
         value: bytes | None,
         key: bytes | None,
-        headers: Headers | None,
+        headers: bytes,
         partition: int | None,
         timestamp: int,
     ) -> None:
@@ -57,6 +60,7 @@ class Delivery:
         self._error: FlyqError | None = None
         self._event: threading.Event | None = None
         self._tell: list[Callable[[], None]] | None = None
+        self._urgent = False  # a thread is waiting for the result
 
     # -- for users ----------------------------------------------------------------------------------------
 
@@ -130,6 +134,7 @@ class Delivery:
             if event is None:
                 event = self._event = threading.Event()
         if not known:
+            self._urgent = True
             self._inbox.background.tell(lambda: self._when_done(event.set))
         limit = seconds_left(timeout)
         if not event.wait(None if limit < 0 else limit):
@@ -140,6 +145,7 @@ class Delivery:
     def _wake(self, waiter: Callable[[], None]) -> None:
         """Before it is given to the inbox: call this when it is done."""
         self._tell = [waiter]
+        self._urgent = True
 
     def _wait_taken(self) -> None:
         """Wait until it has room in the producer's buffer, or has failed. Interrupted: the record is taken back."""
@@ -173,7 +179,13 @@ class Delivery:
             return  # withdrawn
         try:
             inner = producer._send_or_defer(
-                self._topic, self._value, self._key, self._headers, self._partition, self._timestamp
+                self._topic,
+                self._value,
+                self._key,
+                self._headers,
+                self._size - batch.EMPTY_SIZE,
+                self._partition,
+                self._timestamp,
             )
         except BufferFull:
             raise
@@ -183,17 +195,19 @@ class Delivery:
         except Exception as error:  # of whatever kind: those behind it must not wait for ever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
-        self._value = self._key = self._headers = None
+        self._value, self._key, self._headers = None, None, b""
         self._inner = inner
         if self._tell is not None:
             for tell in self._tell:
                 _call_when_done(inner, tell)
             self._tell = None
+            if self._urgent:
+                self._inbox.expedite(inner)
 
     def _fail(self, error: FlyqError) -> None:
         """It never got to the producer."""
-        self._value = self._key = self._headers = None
-        self._error = error
+        self._value, self._key, self._headers = None, None, b""
+        self._error = _own(error).with_traceback(None)  # its frames would form a cycle with this object
         tell, self._tell = self._tell, None
         for one in tell or ():
             one()
@@ -206,6 +220,8 @@ class Delivery:
     def _when_done(self, tell: Callable[[], None]) -> None:
         if self._inner is not None:
             _call_when_done(self._inner, tell)
+            if self._urgent:
+                self._inbox.expedite(self._inner)
         elif self._error is not None:
             tell()
         elif self._tell is None:
@@ -225,8 +241,10 @@ def _own(error: FlyqError) -> FlyqError:
     return own.with_traceback(error.__traceback__)
 
 
-_AT_ONCE = 1000
-"""Records taken before the loop looks after something else."""
+_AT_ONCE = 30_000 if accelerator.ENABLED else 5_000
+"""Records taken in one loop iteration: more than a thread can send while it holds the GIL."""
+_LOAD_INTERVAL = 0.001
+"""Seconds between observations of a busy producer. A loop iteration may end before a sending thread gets the GIL."""
 
 Entry: TypeAlias = "Delivery | asyncio.Future[None]"
 
@@ -234,21 +252,40 @@ Entry: TypeAlias = "Delivery | asyncio.Future[None]"
 class Inbox:
     """Of one producer. `put` and `has_room` are for threads, the rest runs in the loop."""
 
+    __slots__ = (
+        "_awake", "_close_timeout_ms", "_end", "_entries", "_most", "_producer", "_put_bytes", "_room", "_taken_bytes",
+        "_when_taken", "background", "closed", "handoff", "lock", "used",
+    )  # fmt: skip
+
     def __init__(self, background: Background, producer: AsyncProducer, close_timeout_ms: int) -> None:
         self.background = background
         self.lock = threading.Lock()
-        self.waiting_bytes = 0
+        self._put_bytes = 0  # written by threads
+        self._taken_bytes = 0  # written by the loop
         self.closed = False
         self.used = False
         self._producer = producer
         self._close_timeout_ms = close_timeout_ms
         self._most = producer.settings.buffer_memory
         self._entries: deque[Entry] = deque()
-        self._taking: deque[Entry] = deque()
         self._awake = False
         self._room: asyncio.Task[None] | None = None
         self._end: asyncio.Task[None] | None = None
-        self._when_taken: dict[int, Callable[[], None]] = {}
+        self._when_taken: dict[Delivery, Callable[[], None]] = {}
+        self.handoff = None if producer._appender is None else Handoff(self, Delivery, producer._appender)
+        producer._sender.load_interval = _LOAD_INTERVAL
+
+    @property
+    def waiting_bytes(self) -> int:
+        """The size of the records that the producer has not taken yet."""
+        taken = self._taken_bytes  # read first, so that the result is never negative
+        return self._put_bytes - taken
+
+    def expedite(self, delivery: batch.Delivery) -> None:
+        """Send a record without waiting for its batch to fill."""
+        machine = self._producer._machine
+        machine.expedite(delivery._batch, self.background.loop.time())
+        self._producer._sender.arm(machine.wake_at)
 
     def has_room(self, size: int) -> bool:
         """Would a record fit now? Threads may be wrong by what others do at the same moment."""
@@ -261,8 +298,11 @@ class Inbox:
             if self.closed:
                 raise ClientClosed("the producer is closed")
             self.used = True
-            self._entries.append(delivery)
-            self.waiting_bytes += delivery._size
+            if self.handoff is not None:
+                self.handoff.push_delivery(delivery)
+            else:
+                self._put_bytes += delivery._size
+                self._entries.append(delivery)
             if self._awake:
                 return
             self._awake = True
@@ -281,7 +321,7 @@ class Inbox:
     def when_taken(self, delivery: Delivery, tell: Callable[[], None]) -> None:
         """Call `tell` when the record is with the producer."""
         if delivery._is_open:
-            self._when_taken[id(delivery)] = tell
+            self._when_taken[delivery] = tell
         else:
             tell()
 
@@ -314,42 +354,56 @@ class Inbox:
     def _fail(self, error: FlyqError) -> None:
         """What still waits has failed."""
         with self.lock:
-            left = [*self._taking, *self._entries]
-            self._taking.clear()
+            left = list(self._entries)
             self._entries.clear()
-            self.waiting_bytes = 0
+            self._taken_bytes = self._put_bytes
             self._awake = False
         if self._room is not None:
             self._room.cancel()
             self._room = None
         for entry in left:
             self._finish(entry, error)
+        self._report_taken()
 
     def _take(self) -> None:
-        if not self._taking:
+        if not self._entries:
             with self.lock:
-                self._taking, self._entries = self._entries, self._taking
-                if not self._taking:
-                    self._awake = False
+                self._awake = False  # before the check, because `Handoff.put` takes no lock
+                if not self._entries:
                     return
-        taken, full = 0, None
-        for _ in range(min(len(self._taking), _AT_ONCE)):
-            entry = self._taking[0]
-            if isinstance(entry, Delivery):
-                try:
-                    entry._take(self._producer)
-                except BufferFull:
-                    full = entry
-                    break
-                taken += entry._size
-            self._taking.popleft()
-            self._finish(entry, None)
-        with self.lock:
-            self.waiting_bytes -= taken
+                self._awake = True
+        full = self._move(min(len(self._entries), _AT_ONCE))
+        if self._when_taken:
+            self._report_taken()
         if full is not None:
             self._room = self.background.loop.create_task(self._wait_for_room(full))
         else:
             self.background.loop.call_soon(self._take)
+
+    def _move(self, count: int) -> Delivery | None:
+        """Give `count` entries to the producer. Stops at a record that does not fit, and returns it."""
+        handoff = None if self._producer.is_closed else self.handoff
+        while count:
+            if handoff is not None:
+                count -= handoff.take(count)
+                if not count:
+                    break
+            entry = self._entries[0]
+            if isinstance(entry, Delivery):
+                try:
+                    entry._take(self._producer)
+                except BufferFull:
+                    return entry
+                self._taken_bytes += entry._size
+            else:
+                self._finish(entry, None)
+            self._entries.popleft()
+            count -= 1
+        return None
+
+    def _report_taken(self) -> None:
+        for delivery in [delivery for delivery in self._when_taken if not delivery._is_open]:
+            self._when_taken.pop(delivery)()
 
     async def _wait_for_room(self, entry: Delivery) -> None:
         with suppress(ClientClosed):  # the entry meets that itself
@@ -364,7 +418,3 @@ class Inbox:
             return
         if error is not None and entry._is_open:
             entry._fail(error)
-        if self._when_taken:
-            tell = self._when_taken.pop(id(entry), None)
-            if tell is not None:
-                tell()

@@ -4,26 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
+from asyncio import _get_running_loop
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from types import TracebackType
 from typing import Protocol
 
 from flyq.client.api import Client as AsyncClient
-from flyq.client.producer.accumulator import check_timestamp
 from flyq.client.producer.batch import EMPTY_SIZE
+from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
-from flyq.records.builder import record_size
-from flyq.records.message import Headers, Message, own_headers
+from flyq.model.limits import MIB
+from flyq.records.builder import check_timestamp, record_size
+from flyq.records.message import HeadersLike, Message
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.wrappers import same_doc
 
 _wall_ms = SystemClock().wall_ms
+_INBOX_BYTES = MIB
+"""Above this, `send` pauses once per millisecond. Otherwise the loop waits 5 ms for the GIL after each system call."""
+_PAUSE_SECONDS = 0.00005
 
 
 class ProducerOwner(Protocol):
@@ -85,9 +92,9 @@ class Producer:
         value: bytes | None = None,
         *,
         key: bytes | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
     ) -> Delivery:
         """Enqueue a record without blocking.
 
@@ -95,9 +102,9 @@ class Producer:
             topic: The topic name.
             value: The value, or `None` for a tombstone.
             key: The key.
-            headers: The record headers.
+            headers: A dict or `(name, value)` pairs.
             partition: A partition number, or `None` to use the partitioner.
-            timestamp: Milliseconds since the epoch, or `None` for the current time.
+            timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
         Returns:
             The delivery, which reports all later errors, including `RecordTooLarge` and an unknown partition.
@@ -109,6 +116,12 @@ class Producer:
         """
         if self._background.forked:
             self._reopen()
+        handoff = self._inbox.handoff
+        if handoff is not None:
+            delivery = handoff.put(topic, value, key, headers, partition, timestamp)
+            if delivery is not None:
+                return delivery
+            handoff.now_ms = _wall_ms()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         if not self._inbox.has_room(delivery._size):
             raise BufferFull(
@@ -124,9 +137,9 @@ class Producer:
         value: bytes | None = None,
         *,
         key: bytes | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
     ) -> Delivery:
         """Enqueue a record, blocking while the buffer is full. A timeout or Ctrl-C during that wait cancels the send.
 
@@ -134,9 +147,9 @@ class Producer:
             topic: The topic name.
             value: The value, or `None` for a tombstone.
             key: The key.
-            headers: The record headers.
+            headers: A dict or `(name, value)` pairs.
             partition: A partition number, or `None` to use the partitioner.
-            timestamp: Milliseconds since the epoch, or `None` for the current time.
+            timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
         Returns:
             The delivery, which reports all later errors, including `RecordTooLarge` and an unknown partition.
@@ -147,6 +160,14 @@ class Producer:
         """
         if self._background.forked:
             self._reopen()
+        handoff = self._inbox.handoff
+        if handoff is not None and _get_running_loop() is None:
+            delivery = handoff.put(topic, value, key, headers, partition, timestamp)
+            if delivery is not None:
+                return delivery
+            if _wall_ms() != handoff.now_ms and self._inbox.waiting_bytes > _INBOX_BYTES:
+                time.sleep(_PAUSE_SECONDS)
+            handoff.now_ms = _wall_ms()
         self._background.check()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         waits = not self._inbox.has_room(delivery._size)
@@ -161,9 +182,9 @@ class Producer:
         value: bytes | None = None,
         *,
         key: bytes | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. An interrupted call may have sent the record.
 
@@ -171,9 +192,9 @@ class Producer:
             topic: The topic name.
             value: The value, or `None` for a tombstone.
             key: The key.
-            headers: The record headers.
+            headers: A dict or `(name, value)` pairs.
             partition: A partition number, or `None` to use the partitioner.
-            timestamp: Milliseconds since the epoch, or `None` for the current time.
+            timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
         Returns:
             The record's metadata.
@@ -201,14 +222,14 @@ class Producer:
         topic: str,
         value: bytes | None,
         key: bytes | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         partition: int | None,
-        timestamp: int | None,
+        timestamp: int | datetime | None,
     ) -> Delivery:
-        size = record_size(key, value, headers) + EMPTY_SIZE
+        size = record_size(key, value, None) + EMPTY_SIZE
+        encoded, header_size = encode_headers(headers) if headers else (b"", 0)
         stamp = _wall_ms() if timestamp is None else check_timestamp(timestamp)
-        own = own_headers(headers) if headers else None
-        return Delivery(self._inbox, size, topic, value, key, own, partition, stamp)
+        return Delivery(self._inbox, size + header_size, topic, value, key, encoded, partition, stamp)
 
     # -- many records -------------------------------------------------------------------------------------
 
@@ -216,7 +237,13 @@ class Producer:
     def send_many(
         self,
         topic: str,
-        records: Sequence[bytes | tuple[bytes | None, bytes | None] | Message | None],
+        records: Sequence[
+            bytes
+            | tuple[bytes | None, bytes | None]
+            | tuple[bytes | None, bytes | None, HeadersLike | None]
+            | Message
+            | None
+        ],
         *,
         partition: int | None = None,
     ) -> SendResults:

@@ -246,7 +246,7 @@ async def _send_all(producer: Producer, job: Job, outcome: Outcome) -> None:
             number += 1
             await _send(producer, job, message, number, outcome)
             if number == 1:
-                if 10**9 <= (message.timestamp or 0) < 10**10:
+                if isinstance(message.timestamp, int) and 10**9 <= message.timestamp < 10**10:
                     note("flyq: warning: the first timestamp is in 1970; timestamps are milliseconds, not seconds")
                 await producer.flush()
                 if isinstance(outcome.first_error, MetadataError):

@@ -36,6 +36,11 @@ class Connection(Protocol):
         """Whether the connection is broken or closing."""
         ...
 
+    @property
+    def unsent(self) -> int:
+        """The number of bytes that the socket has not accepted yet."""
+        ...
+
     def start_call(
         self, api: Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
     ) -> asyncio.Future[tuple[Message, memoryview]]:

@@ -9,11 +9,13 @@ rebatched because a topic was recreated or its size limit lowered.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
 
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import Partitioner
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
+from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, unknown_delivery
@@ -27,7 +29,6 @@ from flyq.model.errors import (
     FencedProducer,
     FlyqError,
     InvalidBatch,
-    InvalidRecord,
     OutOfOrderSequence,
     RecordTooLarge,
     RejectedByValidator,
@@ -35,14 +36,17 @@ from flyq.model.errors import (
     UnknownProducer,
     UsageError,
 )
+from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.compression import NONE
-from flyq.records.message import Headers, own_headers
+from flyq.records.message import HeadersLike, own_headers
 
 PER_RECORD = RECORD_OVERHEAD + 8
 """`record_size` of an empty record."""
 
-_LARGEST_TIMESTAMP = 2**62
+_NEVER = float("inf")
+_MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
+"""A header counts at least 11 bytes, so a batch of this size is within the limits on headers and records."""
 _PICKY = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
 """Answers that one batch of a request brings upon the others."""
 _BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
@@ -52,6 +56,12 @@ _BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 class Accumulator:
     """`wake_at` is when `ready` or `expire` may have something for its owner to do; it only falls
     by itself, and the owner raises it again to `next_wakeup()` once it has looked."""
+
+    __slots__ = (
+        "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_finished_bytes", "_linger", "_loop",
+        "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "compress_later", "recreated",
+        "sequencer", "wake_at",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -67,17 +77,20 @@ class Accumulator:
     ) -> None:
         self.buffered = 0
         self.sequencer = sequencer
-        self.wake_at = float("inf")
+        self.wake_at = _NEVER
         self.buffer_memory = buffer_memory
-        self._batch_size = batch_size
+        self._batch_size = min(batch_size, _MAX_BATCH_SIZE)
         self._linger = linger or 0.0
         self.adaptive = AdaptiveLinger(buffer_memory, delivery_timeout) if linger is None else None
         self.appended = 0  # records since `observe_load`
         self._finished_bytes = 0
+        self._expire_at = _NEVER  # no batch has an earlier deadline
         self._max_request = max_request_bytes
         self._delivery_timeout = delivery_timeout
         self._backoff = backoff
-        self._codec = codec
+        self.codec = codec
+        self.compress_later: Callable[[Batch], None] | None = None  # takes full batches
+        self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # those with batches, queued or under way
         self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
 
@@ -100,20 +113,32 @@ class Accumulator:
         topic: TopicQueues,
         key: bytes | None,
         value: bytes | None,
-        headers: Headers | None,
+        headers: HeadersLike | None,
         timestamp: int,
         partition: int | None,
         now: float,
     ) -> Batch:
         """The open batch that holds the record now, as its last. Raises `InvalidRecord`, `RecordTooLarge`,
         `UsageError` (no such partition) and `BufferFull`; then nothing has changed."""
-        if type(value) is bytes and key is None and not headers:
-            size = PER_RECORD + len(value)
-        else:
-            size = record_size(key, value, headers)
+        size = record_size(key, value, None)
+        encoded, header_size = encode_headers(headers) if headers else (b"", 0)
+        return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now)
+
+    def append_encoded(
+        self,
+        topic: TopicQueues,
+        key: bytes | None,
+        value: bytes | None,
+        headers: bytes,
+        size: int,
+        timestamp: int,
+        partition: int | None,
+        now: float,
+    ) -> Batch:
+        """`append` for a valid record with encoded headers, whose `record_size` is `size`."""
         room = self.buffer_memory - self.buffered
         if size > room:
-            self.check(topic, key, value, headers)
+            self.check(topic, key, value, decode_headers(headers))
             raise BufferFull(self._full(size))
         limit = topic.batch_limit - size
         if partition is not None:
@@ -121,26 +146,15 @@ class Accumulator:
         elif key is not None:
             queue = topic.queues[topic.partitioner.for_key(key, topic.count)]
         else:
-            queue = topic.queues[topic.partitioner.for_keyless(topic.count)]
-            if topic.partitioner.keyless_run(topic.count):
-                if not queue.in_flight if queue.open is None else queue.open.size > limit:
-                    queue = topic.move_on()
-                topic.run = queue
+            queue = topic.keyless_queue(limit)
         batch = queue.open
         if batch is None or batch.size > limit:
-            self.check(topic, key, value, headers)
+            if size + EMPTY_SIZE > topic.record_limit:
+                self.check(topic, key, value, decode_headers(headers))
             if size + EMPTY_SIZE > room:
                 raise BufferFull(self._full(size))
             batch = self.open_batch(queue, now)
-        if partition is not None:
-            batch.explicit.append((len(batch.values), 1))
-        if headers:
-            batch.headers[len(batch.values)] = own_headers(headers)
-        if timestamp != batch.timestamp:
-            batch.begin_run(timestamp)
-        if key is not None:
-            batch.add_keys((key,))
-        batch.values.append(value)
+        batch.add(key, value, headers, timestamp, partition is not None)
         batch.size += size
         self.buffered += size
         self.appended += 1
@@ -150,7 +164,7 @@ class Accumulator:
         """`append` for a value that comes alone, as most do, and goes where the one before it went, as most do. None:
         it is not that simple, and nothing has changed."""
         queue = topic.run
-        if queue is None or type(value) is not bytes or (batch := queue.open) is None:
+        if queue is None or type(value) is not bytes or (batch := queue.open) is None or batch.headers:
             return None
         size = PER_RECORD + len(value)
         filled, buffered = batch.size + size, self.buffered + size
@@ -168,23 +182,27 @@ class Accumulator:
         """Close the queue's open batch, which is full, and start another."""
         full = queue.open
         if full is not None:
-            full.seal(self._codec, checksum=self.sequencer is None)
+            full.seal(NONE, checksum=self.sequencer is None)
+            if self.compress_later is not None:
+                self.compress_later(full)
             full.ready_at = now
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
-        batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout)
+        batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
         if not queue.in_flight:  # else the answer to what is under way wakes the owner
             wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
             if wake_at < self.wake_at:
                 self.wake_at = wake_at
+        if batch.deadline < self._expire_at or not self._active:
+            self._expire_at = batch.deadline
         self.buffered += batch.size
         queue.batches.append(batch)
         queue.open = batch
         self._active[queue] = None
         return batch
 
-    def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: Headers | None) -> int:
+    def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
         """Bytes of room that the record needs. Raises `InvalidRecord` or `RecordTooLarge`."""
-        size = record_size(key, value, headers)
+        size = size_of(key, value, headers)
         if size + EMPTY_SIZE > self._largest:
             setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
             raise RecordTooLarge(
@@ -235,26 +253,26 @@ class Accumulator:
             batch.ready_at = self.wake_at = now
 
     def ready(self, now: float) -> list[PartitionQueue]:
-        return [queue for queue in self._active if self._ready_at(queue) <= now]
+        return [
+            queue
+            for queue in self._active
+            if not queue.in_flight and queue.batches and queue.batches[0].ready_at <= now
+            if queue.retry_at <= now and self._can_send(queue)
+        ]
 
-    def _ready_at(self, queue: PartitionQueue) -> float:
-        if queue.in_flight or not queue.batches or (self.sequencer is not None and self.sequencer.blocked(queue)):
-            return float("inf")
-        if queue.topic.retired:
-            return float("inf")
-        return max(queue.retry_at, queue.batches[0].ready_at)
+    def _can_send(self, queue: PartitionQueue) -> bool:
+        if queue.topic.retired or queue.batches[0].compressing:
+            return False
+        return self.sequencer is None or not self.sequencer.blocked(queue)
 
     def next_wakeup(self) -> float:
         """When `ready` or `expire` may have something; infinity = nothing is waiting."""
-        wakeup = float("inf")
+        wakeup = self._expire_at if self._active else _NEVER
         for queue in self._active:
-            wakeup = min(wakeup, self._ready_at(queue))
-            if queue.batches:
-                wakeup = min(wakeup, queue.batches[0].deadline)
-            for batch in queue.in_flight:
-                if not batch.done:
-                    wakeup = min(wakeup, batch.deadline)
-                    break
+            if not queue.in_flight and queue.batches:
+                ready_at = queue.batches[0].ready_at
+                if ready_at < wakeup and queue.retry_at < wakeup and self._can_send(queue):
+                    wakeup = max(ready_at, queue.retry_at)
         return wakeup
 
     def take(self, queue: PartitionQueue, room: int, now: float) -> list[Batch]:
@@ -264,14 +282,9 @@ class Accumulator:
         most = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
         while queue.batches and len(taken) < most and not (taken and (taken[0].alone or queue.batches[0].alone)):
             batch = queue.batches[0]
-            if batch.ready_at > now:
+            if batch.ready_at > now or (taken and self.compress_later is not None and not batch.compressed):
                 break
-            try:
-                size = len(batch.seal(self._codec, checksum=self.sequencer is None))
-            except FlyqError as error:  # cannot be for records that `append` took
-                queue.batches.popleft()
-                self._finish(batch, -1, error)
-                continue
+            size = len(batch.seal(self.codec, checksum=self.sequencer is None))
             if batch is queue.open:
                 queue.open = None
             if size > room:
@@ -404,6 +417,8 @@ class Accumulator:
         """Fail what could not be delivered in time. A batch under way leaves its request to its fate, and its
         partition stays occupied until that is known."""
         late: list[Batch] = []
+        if now < self._expire_at:
+            return late
         for queue in list(self._active):
             for batch in queue.in_flight:
                 if not batch.done and batch.deadline <= now:
@@ -418,10 +433,11 @@ class Accumulator:
                 self._finish(batch, -1, self._too_late(queue, batch))
                 dropped.append(batch)
             late += [*dropped, *self._mend(queue, dropped)]
-            if not queue.batches and not queue.in_flight and queue.retry_at < float("inf"):
+            if not queue.batches and not queue.in_flight and queue.retry_at < _NEVER:
                 queue.attempts = 0  # the next record gets an attempt of its own, not the rest of this backoff
                 queue.retry_at = 0.0
             self._settle(queue)
+        self._expire_at = min((batch.deadline for batch in self.unfinished()), default=_NEVER)
         return late
 
     def abandon(self, error: FlyqError) -> list[Batch]:
@@ -516,12 +532,6 @@ def _after_unknown(error: FlyqError) -> FlyqError:
     )
 
 
-def check_timestamp(timestamp: int) -> int:
-    if type(timestamp) is not int or not 0 <= timestamp <= _LARGEST_TIMESTAMP:
-        raise InvalidRecord(f"timestamp must be an integer number of milliseconds since 1970, not {timestamp!r}")
-    return timestamp
-
-
 def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
     """Replace a batch. Its deliveries get their outcomes from the new batches.
 
@@ -533,7 +543,7 @@ def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[
     Returns:
         The new batches, in order within each partition.
     """
-    explicit = {index for start, count in batch.explicit for index in range(start, start + count)}
+    explicit = {index for run in map(range, batch.explicit[::2], batch.explicit[1::2]) for index in run}
     parts: list[Batch] = []
     last: dict[int, Batch] = {}
     deliveries: list[Delivery] = []
@@ -550,15 +560,7 @@ def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[
             part = last[partition] = Batch(batch.topic, partition, 0.0, batch.deadline)
             parts.append(part)
         position = len(part.values)
-        if index in explicit:
-            part.explicit.append((position, 1))
-        if headers:
-            part.headers[position] = headers
-        if timestamp != part.timestamp:
-            part.begin_run(timestamp)
-        if key is not None:
-            part.add_keys((key,))
-        part.values.append(value)
+        part.add(key, value, encode_headers(headers)[0] if headers else b"", timestamp, index in explicit)
         part.size += size
         deliveries.append(Delivery(part, position))
     batch.replace_with(parts, deliveries)

@@ -13,9 +13,10 @@ import msgspec
 
 from flyq.client.event_loop import check_loop
 from flyq.client.events import log
+from flyq.client.producer.columns import NULL, encode_columns
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
-from flyq.records.builder import BODY_OVERHEAD, encode_batch
+from flyq.records.builder import BODY_OVERHEAD, compress_batch, finish_batch
 from flyq.records.compression import NONE
 from flyq.records.header import HEADER_SIZE, parse_header
 from flyq.records.message import Headers
@@ -35,18 +36,50 @@ class Batch:
     Only `values` has an entry for each record. `keys` ends with the last record that has one. Timestamps are kept as
     runs of records with the same one; `timestamp` is that of the last run, which a further value joins.
 
-    `explicit` lists (start, count) of the records whose partition the caller chose. If the batch was replaced by
-    others, `moved` has the new delivery of each record.
+    `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the start and stop
+    indexes, alternating, of the records whose partition the caller chose. If the batch was replaced by others, `moved`
+    has the new delivery of each record. `_records.pyx` also writes the columns.
     """
 
     __slots__ = (
-        "_run_starts", "_run_timestamps", "alone", "attempts", "base_offset", "count", "deadline", "done", "error",
-        "explicit", "headers", "identity", "keys", "loop", "moved", "partition", "ready_at", "sealed", "sequence",
-        "size", "timestamp", "topic", "unknown", "values", "waiters",
+        "_run_starts",
+        "_run_timestamps",
+        "alone",
+        "attempts",
+        "base_offset",
+        "compressed",
+        "compressing",
+        "count",
+        "deadline",
+        "done",
+        "error",
+        "explicit",
+        "headers",
+        "identity",
+        "keys",
+        "loop",
+        "moved",
+        "partition",
+        "ready_at",
+        "sealed",
+        "sequence",
+        "size",
+        "timestamp",
+        "topic",
+        "unknown",
+        "values",
+        "waiters",
     )  # fmt: skip
 
-    def __init__(self, topic: str, partition: int, ready_at: float, deadline: float) -> None:
-        self.loop: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()
+    def __init__(
+        self,
+        topic: str,
+        partition: int,
+        ready_at: float,
+        deadline: float,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = loop or asyncio._get_running_loop()
         self.topic = topic
         self.partition = partition
         self.ready_at = ready_at
@@ -58,9 +91,10 @@ class Batch:
         self._run_timestamps: list[int] = []
         self.keys: list[bytes | None] = []
         self.values: list[bytes | None] = []
-        self.headers: dict[int, Headers] = {}  # most records have none
+        self.headers = bytearray()
+        self.compressing = self.compressed = False
         self.sealed: bytearray | None = None
-        self.explicit: list[tuple[int, int]] = []
+        self.explicit: list[int] = []
         self.moved: Sequence[Delivery] = ()
         self.attempts = 0
         self.unknown = 0
@@ -71,6 +105,26 @@ class Batch:
         self.error: FlyqError | None = None
         self.base_offset = -1
         self.waiters: list[Callable[[], None]] = []
+
+    def add(self, key: bytes | None, value: bytes | None, headers: bytes, timestamp: int, explicit: bool) -> None:
+        """Add a valid record with its encoded headers. The caller updates `size`."""
+        index = len(self.values)
+        if self.headers:
+            self.headers += headers or NULL
+        elif headers:
+            self.headers += NULL * index + headers
+        if explicit:
+            if self.explicit and self.explicit[-1] == index:
+                self.explicit[-1] += 1
+            else:
+                self.explicit += (index, index + 1)
+        if timestamp != self.timestamp:
+            self.begin_run(timestamp)
+        if key is not None:
+            if len(self.keys) < index:
+                self.add_keys(())
+            self.keys.append(key)
+        self.values.append(value)
 
     def begin_run(self, timestamp: int) -> None:
         """The next values, at least one, have this timestamp."""
@@ -99,17 +153,21 @@ class Batch:
         so that a batch never outgrows `size`. Without `checksum` it gets one together with its numbers."""
         if self.sealed is None:
             self.count = count = len(self.values)
-            headers = [self.headers.get(i) for i in range(count)] if self.headers else None
-            keys = self.keys + [None] * (count - len(self.keys)) if self.keys else None
-            timestamps, runs = self._runs(0, count)
-            batch = encode_batch(timestamps, keys, self.values, headers, runs=runs, codec=codec, checksum=checksum)
-            if codec != NONE and len(batch) > self.size:
-                batch = encode_batch(timestamps, keys, self.values, headers, runs=runs, checksum=checksum)
-            self.sealed = batch
-            self.keys = []
-            self.values = []
-            self.headers = {}
+            stamps = self._run_timestamps
+            data, latest = encode_columns(self._run_starts, stamps, self.keys, self.values, self.headers)
+            self.sealed = finish_batch(data, count, stamps[0], latest, checksum)
+            self.keys.clear()
+            self.values.clear()
+            self.headers.clear()
+        if codec != NONE and not self.compressed:
+            self.set_compressed(compress_batch(self.sealed, codec))
         return self.sealed
+
+    def set_compressed(self, data: bytearray) -> None:
+        """Take the compressed form of the sealed batch, unless it is too large or no longer needed."""
+        self.compressing, self.compressed = False, True
+        if self.sealed is not None and len(data) <= self.size:
+            self.sealed = data
 
     def records(self) -> Iterator[tuple[bytes | None, bytes | None, Headers | None, int]]:
         """Return the key, value, headers and timestamp of each record. Seals the batch."""
@@ -140,9 +198,8 @@ class Batch:
         self.count = self.count or len(self.values)
         self.done = True  # last: other threads may look (flyq.sync)
         self.sealed = None
-        self.keys = []
-        self.values = []
-        self.headers = {}
+        if self.values:
+            self.keys, self.values, self.headers = [], [], bytearray()
         self.explicit.clear()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
@@ -240,7 +297,7 @@ class Delivery(msgspec.Struct, gc=False):
 
     def __await__(self) -> Generator[object, None, RecordMetadata]:
         while not self._batch.done:
-            yield from wait_for(self._batch)
+            yield from wait_for(self._batch).__await__()
         return self._batch.metadata(self._index)
 
 
@@ -252,7 +309,7 @@ def _unraised(error: FlyqError) -> FlyqError:
     return made
 
 
-def wait_for(batch: Batch) -> Generator[object, None, None]:
+async def wait_for(batch: Batch) -> None:
     """Wait until the batch tells its waiters. A future per waiter: one that is cancelled takes no other along."""
     if batch.loop is not None:
         check_loop(batch.loop)
@@ -264,7 +321,7 @@ def wait_for(batch: Batch) -> Generator[object, None, None]:
 
     batch.waiters.append(wake)
     try:
-        yield from future
+        await future
     finally:
         if not batch.done and wake in batch.waiters:
             batch.waiters.remove(wake)

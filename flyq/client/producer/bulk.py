@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from flyq.client.producer.accumulator import PER_RECORD, Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE
+from flyq.client.producer.columns import NULL
 from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
 from flyq.records.message import Message
 
@@ -41,6 +42,8 @@ def _length(column: Sequence[bytes | None]) -> int:
 def as_columns(records: Sequence[Any]) -> Columns | None:
     """The columns of a list of values, of (key, value) pairs, or of messages without headers and timestamps; None
     for anything else: mixed lists, headers, wrong types."""
+    if records and type(records[0]) is tuple and len(records[0]) != 2:
+        return None
     kinds = set(map(type, records))
     if kinds <= _PLAIN:
         return columns_of(None, records)
@@ -165,6 +168,8 @@ def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: i
         batch.begin_run(timestamp)
     if keys is not None:
         batch.add_keys(keys)
+    if batch.headers:
+        batch.headers += NULL * count
     batch.values.extend(values)
     batch.size += size
     machine.buffered += size

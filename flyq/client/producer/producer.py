@@ -7,23 +7,26 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from datetime import datetime
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.event_loop import CooperativeYield, LoopOwner, check_loop
-from flyq.client.partitioner import PARTITIONERS
+from flyq.client.partitioner import PARTITIONERS, KeyHash, StickyKeyHash
 from flyq.client.producer import bulk
-from flyq.client.producer.accumulator import Accumulator, check_timestamp
-from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
-from flyq.client.producer.queues import Span, TopicQueues
-from flyq.client.producer.results import Part, SendResults
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
+from flyq.client.producer.columns import decode_headers, size_of
+from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.producer.results import Part, Placed, SendResults, batches_of
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.settings import ProducerSettings
+from flyq.host import accelerator
 from flyq.host.clock import Clock, SystemClock
 from flyq.model.errors import (
     BufferFull,
@@ -34,15 +37,21 @@ from flyq.model.errors import (
     RecordTooLarge,
     UsageError,
 )
-from flyq.records.builder import record_size
+from flyq.records.builder import check_timestamp
 from flyq.records.compression import codec_number
-from flyq.records.message import Headers, Message
+from flyq.records.message import HeadersLike, Message
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.producer._records import Appender
 
 _BULK_CHUNK = 10_000
 """Records that `send_many` appends before it looks at the buffer again."""
 
-_YIELD_INTERVAL = 0.001
-"""Seconds after which `send` lets the loop run once, even if there is room."""
+_YIELD_INTERVAL = 0.0005
+"""Seconds after which `send` lets the loop run once. With the accelerator, this is checked every millisecond."""
+
+_FEW_BATCHES = 32
+"""A `send_many` that fills more batches lets concurrent calls add to them first."""
 
 _REFUSALS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
@@ -83,6 +92,11 @@ class Producer:
         self._end: asyncio.Task[None] | None = None
         self._yield = CooperativeYield()
         self._yield_at = 0.0
+        self._appender: Appender | None = None
+        self._send_appender: Appender | None = None  # `send` has more conditions, so it has its own `now_ms`
+        if accelerator.ENABLED and clock is None:
+            self._appender = Appender(self._machine, self._topics, self._open_batch)
+            self._send_appender = Appender(self._machine, self._topics, self._open_batch)
 
     async def __aenter__(self) -> Producer:
         return self
@@ -100,9 +114,9 @@ class Producer:
         value: bytes | None = None,
         *,
         key: bytes | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
     ) -> Delivery:
         """Enqueue a record without waiting for buffer space.
 
@@ -110,9 +124,9 @@ class Producer:
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, from which the partitioner chooses the partition.
-            headers: `(name, value)` pairs. The list may be reused once the call returns.
+            headers: A dict or `(name, value)` pairs. The object may be reused once the call returns.
             partition: A partition number that overrides the partitioner.
-            timestamp: Milliseconds since the Unix epoch. The default is the current time.
+            timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
         Returns:
             The record's `Delivery`, which reports any later failure.
@@ -123,6 +137,16 @@ class Producer:
         """
         if not self._owner.verified and not self._closing:
             self._owner.check()
+        if timestamp is not None and type(timestamp) is not int:
+            timestamp = check_timestamp(timestamp)
+        appender = self._appender
+        if appender is not None:
+            delivery = appender.send(topic, value, key, headers, partition, timestamp)
+            if delivery is None:
+                appender.now_ms = self._wall_ms()
+                delivery = appender.send(topic, value, key, headers, partition, timestamp)
+            if delivery is not None:
+                return delivery
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
         queues = self._topics.get(topic)
         if queues is None:
@@ -140,6 +164,12 @@ class Producer:
         if machine.wake_at < self._sender.due:
             self._sender.arm(machine.wake_at)
         return Delivery(batch, len(batch.values) - 1)
+
+    def _open_batch(self, queue: PartitionQueue) -> Batch:
+        batch = self._machine.open_batch(queue, self._time())
+        if self._machine.wake_at < self._sender.due:
+            self._sender.arm(self._machine.wake_at)
+        return batch
 
     def _hold(self, topic: str, message: Message, partition: int | None) -> Delivery:
         """Take a record whose topic must be looked up first."""
@@ -161,11 +191,24 @@ class Producer:
         topic: str,
         value: bytes | None,
         key: bytes | None,
-        headers: Headers | None,
+        encoded: bytes,
+        size: int,
         partition: int | None,
         timestamp: int,
     ) -> Delivery:
         """`send_nowait` for `flyq.sync`: a record that cached metadata refuses is tried again after a refresh."""
+        queues = self._topics.get(topic)
+        if queues is not None:
+            try:
+                batch = self._machine.append_encoded(
+                    queues, key, value, encoded, size, timestamp, partition, self._time()
+                )
+            except _REFUSALS:
+                pass
+            else:
+                self._sender.arm(self._machine.wake_at)
+                return Delivery(batch, len(batch.values) - 1)
+        headers = decode_headers(encoded)
         try:
             return self.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
         except _REFUSALS:
@@ -184,9 +227,9 @@ class Producer:
         value: bytes | None = None,
         *,
         key: bytes | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
     ) -> Delivery:
         """Enqueue a record. If the buffer is full, callers wait in FIFO order. A cancelled call enqueues nothing.
 
@@ -194,9 +237,9 @@ class Producer:
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, from which the partitioner chooses the partition.
-            headers: `(name, value)` pairs. The list may be reused once the call returns.
+            headers: A dict or `(name, value)` pairs. The object may be reused once the call returns.
             partition: A partition number that overrides the partitioner.
-            timestamp: Milliseconds since the Unix epoch. The default is the current time.
+            timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
         Returns:
             The record's `Delivery`. It reports later failures, including those found once topic metadata arrives.
@@ -207,10 +250,26 @@ class Producer:
             UsageError: The partition does not exist.
             ClientClosed: The producer is closed.
         """
+        appender = self._send_appender
+        if appender is not None and self._owner.verified:
+            delivery = appender.send(topic, value, key, headers, partition, timestamp)
+            if delivery is not None:
+                return delivery
+        return await self._send(topic, value, key, headers, partition, timestamp)
+
+    async def _send(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        headers: HeadersLike | None,
+        partition: int | None,
+        timestamp: int | datetime | None,
+    ) -> Delivery:
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
         if self._waiting:
-            await self.room(record_size(key, value, headers) + EMPTY_SIZE)
+            await self.room(size_of(key, value, headers) + EMPTY_SIZE)
         rechecked = False
         while True:
             try:
@@ -219,18 +278,33 @@ class Producer:
                 )
                 break
             except BufferFull:
-                await self.room(record_size(key, value, headers) + EMPTY_SIZE)
+                await self.room(size_of(key, value, headers) + EMPTY_SIZE)
             except _REFUSALS:
                 if rechecked:
                     raise
                 rechecked = True
                 await self._recheck(topic)
-        yield_at = self._yield_at
-        if yield_at <= self._time():  # a send loop must not starve the sender and other tasks
-            await self._yield.take()
-            if self._yield_at == yield_at:  # concurrent send loops share one interval
-                self._yield_at = self._time() + _YIELD_INTERVAL
+        if self._yield_at <= self._time():
+            await self._let_others_run()
+        if self._send_appender is not None:
+            self._send_appender.now_ms = self._wall_ms() if self._can_append_directly() else None
         return delivery
+
+    def _can_append_directly(self) -> bool:
+        """Whether `send` may skip `_send` for the rest of this millisecond."""
+        if not self._owner.verified or self._waiting or self._yield.deferred or self._yield_at <= self._time():
+            return False
+        # A subclass or a mock that replaces `send_nowait` must see every record.
+        return getattr(self.send_nowait, "__func__", None) is _SEND_NOWAIT
+
+    async def _let_others_run(self) -> None:
+        """Yield once, so that a send loop does not starve the sender and other tasks."""
+        yield_at, verified = self._yield_at, self._owner.verified
+        await self._yield.take()
+        if self._yield_at == yield_at:  # concurrent send loops share one interval
+            self._yield_at = self._time() + _YIELD_INTERVAL
+            if verified and asyncio.get_running_loop() is self._loop:
+                self._owner.verify()
 
     async def send_and_wait(
         self,
@@ -238,9 +312,9 @@ class Producer:
         value: bytes | None = None,
         *,
         key: bytes | None = None,
-        headers: Headers | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. A cancelled call may still deliver the record.
 
@@ -248,9 +322,9 @@ class Producer:
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, from which the partitioner chooses the partition.
-            headers: `(name, value)` pairs. The list may be reused once the call returns.
+            headers: A dict or `(name, value)` pairs. The object may be reused once the call returns.
             partition: A partition number that overrides the partitioner.
-            timestamp: Milliseconds since the Unix epoch. The default is the current time.
+            timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
         Returns:
             The record's partition, offset and timestamp.
@@ -261,7 +335,7 @@ class Producer:
             FlyqError: The broker rejected the record, or `send` failed.
         """
         if self._waiting:
-            await self.room(record_size(key, value, headers) + EMPTY_SIZE)
+            await self.room(size_of(key, value, headers) + EMPTY_SIZE)
         rechecked = False
         while True:
             try:
@@ -270,7 +344,7 @@ class Producer:
                 )
                 break
             except BufferFull:
-                await self.room(record_size(key, value, headers) + EMPTY_SIZE)
+                await self.room(size_of(key, value, headers) + EMPTY_SIZE)
             except _REFUSALS:
                 if rechecked:
                     raise
@@ -288,7 +362,13 @@ class Producer:
     async def send_many(
         self,
         topic: str,
-        records: Sequence[bytes | tuple[bytes | None, bytes | None] | Message | None],
+        records: Sequence[
+            bytes
+            | tuple[bytes | None, bytes | None]
+            | tuple[bytes | None, bytes | None, HeadersLike | None]
+            | Message
+            | None
+        ],
         *,
         partition: int | None = None,
     ) -> SendResults:
@@ -331,12 +411,13 @@ class Producer:
             if start + len(chunk) < len(records):
                 self._sender.pump_if_due()  # what is full goes out while the rest is taken in
                 await asyncio.sleep(0)
-        now = self._time()
-        batches = {span.batch: None for _, spans in parts if isinstance(spans, list) for span in spans}
-        for batch in batches:
-            batch.ready_at = min(batch.ready_at, now)
-        self._machine.wake_at = min(self._machine.wake_at, now)
-        self._sender.pump_if_due()
+        batches = batches_of(parts)
+        if self._machine.adaptive is None or len(batches) <= _FEW_BATCHES:
+            now = self._time()
+            for batch in batches:
+                batch.ready_at = min(batch.ready_at, now)
+            self._machine.wake_at = min(self._machine.wake_at, now)
+            self._sender.pump_if_due()
         await wait_all(batches)
         return SendResults(len(records), parts)
 
@@ -369,6 +450,19 @@ class Producer:
         if partition is not None and partition >= queues.count:  # recreated during the call: each record fails
             await self._add_each(queues, chunk, where, partition, parts)
             return
+        if (
+            self._appender is not None
+            and columns.keys
+            and partition is None
+            and type(queues.partitioner) in (StickyKeyHash, KeyHash)
+        ):
+            placed = Placed([], [])  # faster than splitting columns by partition
+            self._appender.extend(queues, chunk, None, self._wall_ms(), *placed)
+            taken = len(placed.batches)
+            parts.append((where[:taken], placed))
+            if taken < len(chunk):
+                await self._add_each(queues, chunk[taken:], where[taken:], None, parts)
+            return
         timestamp, now = self._wall_ms(), self._time()
         groups = bulk.spread(queues, columns, partition)
         if groups is None:
@@ -383,7 +477,7 @@ class Producer:
                 parts.append((places, spans))
                 if partition is not None:
                     for span in spans:
-                        span.batch.explicit.append((span.start, span.length))
+                        span.batch.explicit += (span.start, span.start + span.length)
         if machine.wake_at < self._sender.due:
             self._sender.arm(machine.wake_at)
 
@@ -395,25 +489,24 @@ class Producer:
         partition: int | None,
         parts: list[Part],
     ) -> None:
-        """Records that need looking at: headers, a timestamp, or something wrong with one. Neighbours that come to lie
-        side by side in a batch make one span."""
-        run: Span | None = None
-        first = where.start
-        for at, record in zip(where, chunk, strict=True):
+        """Append records of any form one by one. An invalid record gets a failed batch of its own."""
+        batches, indexes = placed = Placed([], [])
+        parts.append((where, placed))
+        chunk = tuple(chunk)  # the caller's list may change while this waits
+        while len(batches) < len(chunk):
+            if self._appender is not None and not self._waiting:
+                self._appender.extend(queues, chunk, partition, self._wall_ms(), batches, indexes)
+                if len(batches) == len(chunk):
+                    break
             try:
-                batch = await self._add_one(queues, record, partition)
+                batch = await self._add_one(queues, chunk[len(batches)], partition)
             except FlyqError as error:
-                parts.append(((at,), error))
-                continue
-            index = len(batch.values) - 1
-            if run is not None and run.batch is batch and run.start + run.length == index and first + run.length == at:
-                run = Span(batch, run.start, run.length + 1)
-                continue
-            if run is not None:
-                parts.append((range(first, first + run.length), [run]))
-            run, first = Span(batch, index, 1), at
-        if run is not None:
-            parts.append((range(first, first + run.length), [run]))
+                batch = Batch(queues.name, -1, 0.0, 0.0)
+                batch.finish(-1, error)
+            batches.append(batch)
+            indexes.append(len(batch.values) - 1)
+            if self._machine.wake_at < self._sender.due:
+                self._sender.arm(self._machine.wake_at)
 
     async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:
         """The batch that holds the record now, as its last."""
@@ -453,6 +546,8 @@ class Producer:
         self._sender.pump_if_due()
         entry = (size, self._loop.create_future())
         self._waiting.append(entry)
+        if self._send_appender is not None:
+            self._send_appender.now_ms = None  # later calls must not overtake this one
         try:
             await entry[1]
         finally:
@@ -492,7 +587,7 @@ class Producer:
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
                 batches = self._machine.skip_linger(self._time())
                 self._sender.pump_if_due()
-                await wait_all(dict.fromkeys(batches))
+                await wait_all(batches)
         except TimeoutError:
             raise DeliveryTimeout(
                 f"flush timed out with {self._machine.buffered} bytes undelivered after {timeout_ms} ms"
@@ -512,6 +607,7 @@ class Producer:
         if self._end is None:
             self._closing = True
             self._topics = {}
+            self._appender = self._send_appender = None
             for _, future in self._waiting:
                 if not future.done():
                     future.set_exception(ClientClosed("the producer is closed"))
@@ -562,23 +658,14 @@ class Producer:
         return found
 
 
-async def wait_all(batches: dict[Batch, None]) -> None:
+_SEND_NOWAIT = Producer.send_nowait
+
+
+async def wait_all(batches: Iterable[Batch]) -> None:
     """Wait until all these batches are done."""
-    left = sum(not batch.done for batch in batches)
-    if not left:
-        return
-    future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def one_less() -> None:
-        nonlocal left
-        left -= 1
-        if not left and not future.done():
-            future.set_result(None)
-
     for batch in batches:
         if not batch.done:
-            batch.waiters.append(one_less)
-    await future
+            await wait_for(batch)
 
 
 def as_message(record: Any) -> Message:

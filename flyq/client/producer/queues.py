@@ -81,6 +81,15 @@ class TopicQueues:
         """Nothing waits or is under way, and nobody is about to add something."""
         return not (self.users or self.retired or any(queue.batches or queue.in_flight for queue in self.queues))
 
+    def keyless_queue(self, limit: int) -> PartitionQueue:
+        """Choose the queue for a record without a key, which fits into batches of at most `limit` bytes."""
+        queue = self.queues[self.partitioner.for_keyless(self.count)]
+        if self.partitioner.keyless_run(self.count):
+            if not queue.in_flight if queue.open is None else queue.open.size > limit:
+                queue = self.move_on()
+            self.run = queue
+        return queue
+
     def move_on(self) -> PartitionQueue:
         """A run of records without keys has filled its batch (or that was sent, and its partition is idle): the next
         run goes where the partitioner says. While the partition's last batch is under way, the next one fills."""

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, TypeAlias, overload
+from typing import Any, NamedTuple, TypeAlias, overload
 
+from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import Span
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 
+
+class Placed(NamedTuple):
+    """The batch of each of some records, and the record's index in it."""
+
+    batches: list[Batch]
+    indexes: list[int]
+
+
 SendResult: TypeAlias = RecordMetadata | FlyqError
-Part: TypeAlias = tuple[Sequence[int], list[Span] | FlyqError]
+Part: TypeAlias = tuple[Sequence[int], list[Span] | Placed | FlyqError]
 """Places of some records in the list that was sent, with the batches that they went into or why they did not."""
 
 
@@ -38,6 +47,11 @@ class SendResults(Sequence[SendResult]):
                             failed.append((places[at + index], error))
                             break
                     at += span.length
+            elif isinstance(outcome, Placed) and any(batch.error or batch.moved for batch in set(outcome.batches)):
+                for place, batch, index in zip(places, outcome.batches, outcome.indexes, strict=True):
+                    if (error := batch.failure(index)) is not None:
+                        failed.append((place, error))
+                        break
         return min(failed, key=lambda entry: entry[0])[1] if failed else None
 
     def _list(self) -> list[SendResult]:
@@ -63,6 +77,8 @@ class SendResults(Sequence[SendResult]):
     def __getitem__(self, at: int | slice) -> SendResult | list[SendResult]:
         if self._all is None and isinstance(at, int) and len(self._parts) == 1:
             spans = self._parts[0][1]
+            if isinstance(spans, Placed):
+                return _result(spans.batches[at], spans.indexes[at])
             if isinstance(spans, list):  # as for most lists: one look needs no others
                 left = range(self._count)[at]
                 for batch, start, length in spans:
@@ -83,7 +99,24 @@ class SendResults(Sequence[SendResult]):
         return repr(self._list())
 
 
-def _of_spans(spans: list[Span]) -> list[SendResult]:
+def batches_of(parts: list[Part]) -> set[Batch]:
+    """Return the batches that hold the records."""
+    batches: set[Batch] = set()
+    for _, outcome in parts:
+        if isinstance(outcome, Placed):
+            batches.update(outcome.batches)
+        elif isinstance(outcome, list):
+            batches.update([span.batch for span in outcome])
+    return batches
+
+
+def _result(batch: Batch, index: int) -> SendResult:
+    return batch.error or (batch.results(index, 1)[0] if batch.moved else batch.metadata(index))
+
+
+def _of_spans(spans: list[Span] | Placed) -> list[SendResult]:
+    if isinstance(spans, Placed):
+        return list(map(_result, spans.batches, spans.indexes))
     if len(spans) == 1:
         return spans[0].batch.results(spans[0].start, spans[0].length)
     return [result for span in spans for result in span.batch.results(span.start, span.length)]

@@ -11,6 +11,7 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.metadata import PartitionView
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
+from flyq.client.producer.compressor import Compressor, defer_compression
 from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_duplicates
 from flyq.client.producer.failover import Failover, Outstanding
 from flyq.client.producer.identity import IdentitySource
@@ -29,13 +30,14 @@ from flyq.model.errors import (
     UnknownTopic,
     error_from_code,
 )
-from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
 from flyq.model.messages.core import Message, ProducePartition, ProduceRequest, ProduceResponse
 from flyq.protocol import apis
 
 _GRACE = 1.0
 """Seconds that the client waits longer than it lets the broker wait."""
 _NEVER = float("inf")
+_MAX_UNSENT = 2 * MIB
 
 
 class InFlightRequests:
@@ -91,6 +93,8 @@ class Sender:
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.Handle | None = None
         self._stopped = False
+        if machine.codec:
+            machine.compress_later = Compressor(machine.codec, lambda: self.arm(0.0)).submit
         cluster.on_replaced.add(self._cluster_replaced)
 
     # -- when ---------------------------------------------------------------------------------------------
@@ -139,9 +143,10 @@ class Sender:
                 self._handle.cancel()
                 self._handle = None
             self.due = _NEVER
-        self._abort_late(now)
-        if self._failover.suspect(now):
-            self._let_go()
+        if self._requests:
+            self._abort_late(now)
+            if self._failover.suspect(now):
+                self._let_go()
         if self._machine.recreated:
             self._report(self._machine.reroute())
             self._on_done()
@@ -155,8 +160,10 @@ class Sender:
         if not self._busy:
             self._observe_load(now)
         self._machine.wake_at = self._machine.next_wakeup()
-        deadline = min((min(r.deadline, r.suspect_at) for r in self._requests), default=_NEVER)
-        self.arm(min(self._machine.wake_at, deadline))
+        due = self._machine.wake_at
+        for request in self._requests:
+            due = min(due, request.deadline, request.suspect_at)
+        self.arm(due)
 
     def _observe_load(self, now: float) -> None:
         self._busy = self._machine.observe_load(now)
@@ -249,9 +256,13 @@ class Sender:
                 queue.retry_at = connection.throttled_until
             return
         broker_requests = self._requests_by_broker.setdefault(broker_id, InFlightRequests())
+        if self._machine.compress_later is not None and broker_requests.in_flight < self._max_in_flight:
+            queues = defer_compression(queues, self._machine.compress_later)
         at = 0
         while at < len(queues):
-            if broker_requests.in_flight >= self._max_in_flight:
+            # The transport copies what the socket does not accept, outside `buffer_memory`.
+            backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT
+            if backed_up or broker_requests.in_flight >= self._max_in_flight:
                 broker_requests.wait(queues[at:])
                 self._failover.crowded(queues[at:], broker_id)
                 return
@@ -286,12 +297,14 @@ class Sender:
                     self._drop(queue, ClientClosed("a batch exceeds the broker's request size limit"))
                 at += 1
                 continue
-            sealed = [batch.seal(0) for batch in batches]
-            size = sum(map(len, sealed))
+            size = 0
+            for batch in batches:
+                assert batch.sealed is not None
+                payload.append(batch.sealed)
+                size += len(batch.sealed)
             view = topics[queue.topic.name]
             epoch = view.partitions[queue.partition].leader_epoch
             partitions.append(ProducePartition(view.topic_id, queue.partition, size, epoch))
-            payload += sealed
             taken.append(queue)
             epochs.append(epoch)
             room -= size

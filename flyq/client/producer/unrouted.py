@@ -9,11 +9,12 @@ from typing import TypeAlias
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
+from flyq.client.producer.columns import size_of
 from flyq.client.producer.delivery_errors import report
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
-from flyq.records.builder import record_size
+from flyq.records.builder import check_timestamp
 from flyq.records.message import Message, own_headers
 
 
@@ -50,7 +51,7 @@ class Unrouted:
     def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
         """Take a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull`, `ClientClosed`."""
         self._cluster.check_open()
-        size = record_size(message.key, message.value, message.headers) + EMPTY_SIZE
+        size = size_of(message.key, message.value, message.headers) + EMPTY_SIZE
         if size > self._machine.buffer_memory:
             raise RecordTooLarge(f"a record of {size} bytes is larger than buffer_memory")
         if not self._machine.has_room(size):
@@ -143,7 +144,7 @@ class Unrouted:
         credit = self._machine.buffered + EMPTY_SIZE * len(entry.records)
         self._machine.buffered -= credit
         for delivery, message, partition in entry.records:
-            stamp = message.timestamp or 0
+            stamp = check_timestamp(message.timestamp or 0)
             try:
                 batch = self._machine.append(queues, message.key, message.value, message.headers, stamp, partition, now)
                 delivery._index = len(batch.values) - 1

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from flyq.client.cluster.metadata import PartitionView, TopicView
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer import bulk
-from flyq.client.producer.accumulator import PER_RECORD, Accumulator, check_timestamp
+from flyq.client.producer.accumulator import PER_RECORD, Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.retry import Backoff
@@ -28,6 +28,7 @@ from flyq.model.errors import (
     RejectedByValidator,
     UsageError,
 )
+from flyq.records.builder import check_timestamp
 from flyq.records.reader import read_records
 
 INF = float("inf")

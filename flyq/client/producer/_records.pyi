@@ -1,0 +1,44 @@
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, TypeVar
+
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import Batch, Delivery
+from flyq.client.producer.queues import PartitionQueue, TopicQueues
+
+_D = TypeVar("_D")
+
+def encode_columns(
+    run_starts: list[int],
+    timestamps: list[int],
+    keys: list[bytes | None],
+    values: list[bytes | None],
+    headers: bytearray,
+) -> tuple[bytearray, int]: ...
+
+class Appender:
+    now_ms: int | None
+    def __init__(
+        self, machine: Accumulator, topics: dict[str, TopicQueues], open_batch: Callable[[PartitionQueue], Batch]
+    ) -> None: ...
+    def send(
+        self, name: str, value: object, key: object, headers: object, partition: object, timestamp: object, /
+    ) -> Delivery | None: ...
+    def extend(
+        self,
+        topic: TopicQueues,
+        records: Sequence[Any],
+        partition: int | None,
+        now_ms: int,
+        batches: list[Batch],
+        indexes: list[int],
+        /,
+    ) -> None: ...
+
+class Handoff(Generic[_D]):
+    now_ms: int | None
+    def __init__(self, inbox: object, delivery: type[_D], appender: Appender) -> None: ...
+    def put(
+        self, topic: str, value: object, key: object, headers: object, partition: object, timestamp: object, /
+    ) -> _D | None: ...
+    def push_delivery(self, delivery: _D, /) -> None: ...
+    def take(self, most: int, /) -> int: ...

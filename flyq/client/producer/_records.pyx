@@ -1,0 +1,533 @@
+# cython: auto_pickle=False
+"""The producer's per-record loops. They work on the same objects as the Python code, with the same results.
+
+They report no errors of their own: a record that is invalid, unusual or does not fit is left to the Python code.
+"""
+
+cimport cython
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_INCREF, Py_XDECREF
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy, memset
+
+from types import MemberDescriptorType
+
+from flyq.model.limits import MAX_HEADERS_PER_RECORD
+from flyq.records import builder, header
+from flyq.records.message import Message
+
+cdef extern from *:
+    """
+    #include <structmember.h>
+    #include <time.h>
+    #define MEMBER_OFFSET(descriptor) (((PyMemberDescrObject *)(descriptor))->d_member->offset)
+    #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
+    #ifdef __GNUC__
+    #define PREFETCH(address) __builtin_prefetch(address)
+    #else
+    #define PREFETCH(address)
+    #endif
+    static inline int64_t wall_ms(void) {
+        struct timespec now;
+        timespec_get(&now, TIME_UTC);
+        return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
+    }
+    """
+    Py_ssize_t MEMBER_OFFSET(object descriptor)
+    object ALLOCATE(object type)
+    void PREFETCH(const void* address)
+    int64_t wall_ms()
+    int PyByteArray_Resize(object array, Py_ssize_t size) except -1
+    PyObject* PyList_GET_ITEM(object items, Py_ssize_t index)
+    void PyObject_GC_UnTrack(void* instance)
+
+cdef enum:
+    BYTES = 0x40
+    TEXT = 0x60
+    ARRAY = 0x80
+    NULL_ITEM = 0xF6
+    HEADER_SPACE = 8192  # larger headers are left to Python
+    LONG_KEY = 256  # from here on, the partitioner's CRC is faster than the table
+
+cdef Py_ssize_t HEADER_SIZE = header.HEADER_SIZE
+cdef Py_ssize_t EMPTY_SIZE = header.HEADER_SIZE + builder.BODY_OVERHEAD
+cdef Py_ssize_t PER_RECORD = builder.record_size(None, None, None)
+cdef Py_ssize_t MAX_HEADERS = MAX_HEADERS_PER_RECORD
+cdef int64_t LARGEST_TIMESTAMP = builder.LARGEST_TIMESTAMP
+
+
+# -- encoding -------------------------------------------------------------------------------------------------
+
+cdef inline Py_ssize_t head_size(uint64_t number) noexcept:
+    return 1 if number < 24 else 2 if number < 256 else 3 if number < 65536 else 9 if number >> 32 else 5
+
+
+cdef inline char* put_head(char* out, int major, uint64_t number) noexcept:
+    cdef Py_ssize_t i, size = head_size(number)
+    out[0] = major | (number if size == 1 else 24 if size == 2 else 25 if size == 3 else 26 if size == 5 else 27)
+    for i in range(1, size):
+        out[i] = <char>(number >> 8 * (size - 1 - i))
+    return out + size
+
+
+cdef inline char* put_bytes(char* out, item) noexcept:
+    if item is None:
+        out[0] = <char>NULL_ITEM
+        return out + 1
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(item)
+    out = put_head(out, BYTES, size)
+    memcpy(out, PyBytes_AS_STRING(item), size)
+    return out + size
+
+
+cdef inline Py_ssize_t length(item) noexcept:
+    """The length of bytes, 0 for None and -1 for anything else."""
+    return PyBytes_GET_SIZE(item) if type(item) is bytes else 0 if item is None else -1
+
+
+cdef inline int64_t natural(number) except? -2:
+    """The value of an int that fits; negative for anything else."""
+    cdef int overflow
+    return PyLong_AsLongLongAndOverflow(number, &overflow) if type(number) is int else -1
+
+
+cdef Py_ssize_t column_size(list items, Py_ssize_t count) except -1:
+    cdef Py_ssize_t i, size, total = head_size(count) + count - len(items)
+    for i in range(len(items)):
+        if i + 16 < len(items):
+            PREFETCH(PyList_GET_ITEM(items, i + 16))
+        size = length(items[i])
+        if size < 0:
+            raise TypeError("a column must contain only bytes and None")
+        total += head_size(size) + size
+    return total
+
+
+cdef char* put_column(char* out, list items, Py_ssize_t count) noexcept:
+    cdef Py_ssize_t i, line
+    out = put_head(out, ARRAY, count)
+    for i in range(len(items)):
+        if i + 8 < len(items):
+            for line in range(1, 4):
+                PREFETCH(<char*>PyList_GET_ITEM(items, i + 8) + 64 * line)
+        out = put_bytes(out, <object>PyList_GET_ITEM(items, i))
+    memset(out, NULL_ITEM, count - len(items))
+    return out + count - len(items)
+
+
+def encode_columns(
+    list run_starts not None, list timestamps not None, list keys not None, list values not None,
+    bytearray headers not None,
+):
+    """See `columns.python_encode_columns`."""
+    cdef Py_ssize_t run, stop, byte, at = 0, count = len(values), runs = len(timestamps)
+    cdef int64_t stamp, base = natural(timestamps[0]), top = base
+    if len(keys) > count:
+        raise ValueError("there are more keys than values")
+    cdef Py_ssize_t size = HEADER_SIZE + 2 + column_size(values, count)
+    size += head_size(8 * count) + 8 * count if runs > 1 else 1
+    size += column_size(keys, count) if keys else 1
+    size += head_size(count) + len(headers) if headers else 1
+    batch = PyByteArray_FromStringAndSize(NULL, size)
+    cdef char* out = PyByteArray_AS_STRING(batch)
+    memset(out, 0, HEADER_SIZE)
+    out = put_head(out + HEADER_SIZE, ARRAY, 5)
+    out = put_head(out, BYTES, 8 * count) if runs > 1 else put_bytes(out, None)
+    for run in range(runs if runs > 1 else 0):
+        stamp = natural(timestamps[run])
+        top = max(top, stamp)
+        stop = min(natural(run_starts[run + 1]), count) if run + 1 < runs else count
+        while at < stop:
+            for byte in range(8):
+                out[byte] = <char>((<uint64_t>stamp - <uint64_t>base) >> 8 * byte)
+            out += 8
+            at += 1
+    out = put_column(out, keys, count) if keys else put_bytes(out, None)
+    out = put_column(out, values, count)
+    out = put_head(out, ARRAY, count) if headers else put_bytes(out, None)
+    memcpy(out, PyByteArray_AS_STRING(headers), len(headers))
+    put_bytes(out + len(headers), None)
+    return batch, top
+
+
+cdef struct Checked:
+    Py_ssize_t size  # as `record_size`
+    Py_ssize_t used  # bytes of `headers`
+    char headers[HEADER_SPACE]
+
+
+cdef inline bint put_header(Checked* record, name, value) except -1:
+    cdef Py_ssize_t name_size, value_size = length(value)
+    cdef const char* text
+    if type(name) is not str or value_size < 0:
+        return False
+    try:
+        text = PyUnicode_AsUTF8AndSize(name, &name_size)
+    except UnicodeError:
+        return False
+    if record.used + 11 + name_size + value_size > HEADER_SPACE:
+        return False
+    cdef char* out = put_head(put_head(&record.headers[record.used], ARRAY, 2), TEXT, name_size)
+    memcpy(out, text, name_size)
+    record.used = put_bytes(out + name_size, value) - &record.headers[0]
+    record.size += 11 + name_size + value_size
+    return True
+
+
+cdef bint check(Checked* record, key, value, headers, timestamp) except -1:
+    """Validate a record and encode its headers. No Python code runs meanwhile, so they cannot change."""
+    if length(key) < 0 or length(value) < 0 or not 0 <= natural(timestamp) <= LARGEST_TIMESTAMP:
+        return False
+    record.size = PER_RECORD + length(key) + length(value)
+    record.used = 0
+    if headers is None:
+        return True
+    if type(headers) is not list and type(headers) is not tuple and type(headers) is not dict:
+        return False
+    cdef Py_ssize_t count = len(headers)
+    if not 0 < count <= MAX_HEADERS:
+        return count == 0
+    record.size += 5
+    record.used = put_head(record.headers, ARRAY, count) - &record.headers[0]
+    if type(headers) is dict:
+        for name, item in (<dict>headers).items():
+            if not put_header(record, name, item):
+                return False
+        return True
+    for pair in headers:
+        if (type(pair) is not tuple and type(pair) is not list) or len(pair) != 2:
+            return False
+        if not put_header(record, pair[0], pair[1]):
+            return False
+    return True
+
+
+cdef uint32_t CRC_TABLE[8][256]  # row n: the CRC of a byte followed by n zero bytes
+
+
+cdef void fill_crc_table() noexcept:
+    cdef uint32_t byte, row, crc
+    for byte in range(256):
+        crc = byte
+        for row in range(8):
+            for _ in range(8):
+                crc = crc >> 1 ^ (0x82F63B78U if crc & 1 else 0U)
+            CRC_TABLE[row][byte] = crc
+
+
+fill_crc_table()
+
+
+cdef inline uint32_t crc32c(key) noexcept:
+    cdef const uint8_t* data = <const uint8_t*>PyBytes_AS_STRING(key)
+    cdef uint32_t crc = 0xFFFFFFFFU
+    cdef Py_ssize_t i
+    for i in range(PyBytes_GET_SIZE(key) >> 3):
+        crc = (
+            CRC_TABLE[7][<uint8_t>crc ^ data[0]] ^ CRC_TABLE[6][<uint8_t>(crc >> 8) ^ data[1]]
+            ^ CRC_TABLE[5][<uint8_t>(crc >> 16) ^ data[2]] ^ CRC_TABLE[4][crc >> 24 ^ data[3]]
+            ^ CRC_TABLE[3][data[4]] ^ CRC_TABLE[2][data[5]] ^ CRC_TABLE[1][data[6]] ^ CRC_TABLE[0][data[7]]
+        )
+        data += 8
+    for i in range(PyBytes_GET_SIZE(key) & 7):
+        crc = crc >> 8 ^ CRC_TABLE[0][<uint8_t>crc ^ data[i]]
+    return ~crc
+
+
+# -- attribute access -----------------------------------------------------------------------------------------
+
+@cython.final
+cdef class Slot:
+    """An attribute in `__slots__`. A record needs about twenty accesses, which are too slow by name."""
+
+    cdef object owner
+    cdef str name
+    cdef Py_ssize_t offset
+
+    def __cinit__(self, owner, str name not None):
+        descriptor = getattr(owner, name)
+        if type(descriptor) is not MemberDescriptorType or name not in owner.__slots__:
+            raise TypeError(f"{owner.__name__}.{name} is not a slot")
+        self.owner, self.name, self.offset = owner, name, MEMBER_OFFSET(descriptor)
+
+    cdef inline PyObject** address(self, instance) noexcept:
+        return <PyObject**>(<char*><PyObject*>instance + self.offset)
+
+    cdef inline object get(self, instance):
+        if type(instance) is self.owner and self.address(instance)[0] != NULL:
+            return <object>self.address(instance)[0]
+        return getattr(instance, self.name)
+
+    cdef inline int set(self, instance, value) except -1:
+        if type(instance) is not self.owner:
+            setattr(instance, self.name, value)
+            return 0
+        cdef PyObject* old = self.address(instance)[0]
+        Py_INCREF(value)
+        self.address(instance)[0] = <PyObject*>value
+        Py_XDECREF(old)
+        return 0
+
+    cdef inline int64_t number(self, instance) except? -1:
+        return self.get(instance)
+
+    cdef inline int add(self, instance, int64_t amount) except -1:
+        return self.set(instance, self.number(instance) + amount)
+
+
+def slots(owner, names):
+    return [Slot(owner, name) for name in names.split()]
+
+
+cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
+cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
+cdef object sticky_key_hash, key_hash
+
+
+cdef int find_slots() except -1:
+    """Not done on import, because these modules import this one."""
+    global BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
+    global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
+    global sticky_key_hash, key_hash
+    from flyq.client.partitioner import KeyHash, StickyKeyHash
+    from flyq.client.producer.accumulator import Accumulator
+    from flyq.client.producer.batch import Batch, Delivery
+    from flyq.client.producer.queues import PartitionQueue, TopicQueues
+
+    sticky_key_hash, key_hash = StickyKeyHash, KeyHash
+    BUFFERED, APPENDED = slots(Accumulator, "buffered appended")
+    QUEUES, COUNT, PARTITIONER, RUN = slots(TopicQueues, "queues count partitioner run")
+    BATCH_LIMIT, RECORD_LIMIT = slots(TopicQueues, "batch_limit record_limit")
+    OPEN = Slot(PartitionQueue, "open")
+    SIZE, KEYS, VALUES, HEADERS, EXPLICIT = slots(Batch, "size keys values headers explicit")
+    TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS = slots(Batch, "timestamp _run_starts _run_timestamps")
+    BATCH, INDEX = slots(Delivery, "_batch _index")
+    return 0
+
+
+# -- appending ------------------------------------------------------------------------------------------------
+
+cdef Py_ssize_t add_to_batch(
+    batch, key, value, const char* headers, Py_ssize_t used, timestamp, bint explicit
+) except -1:
+    """See `Batch.add`. Returns the record's index."""
+    cdef list items, values = <list?>VALUES.get(batch)
+    cdef bytearray column = <bytearray?>HEADERS.get(batch)
+    cdef Py_ssize_t nulls, index = len(values), end = len(column)
+    if used or end:
+        nulls = 1 if not used else 0 if end else index
+        PyByteArray_Resize(column, end + nulls + used)
+        memset(PyByteArray_AS_STRING(column) + end, NULL_ITEM, nulls)
+        memcpy(PyByteArray_AS_STRING(column) + end + nulls, headers, used)
+    if explicit:
+        items = EXPLICIT.get(batch)
+        if items and natural(items[-1]) == index:
+            items[-1] = index + 1
+        else:
+            items.append(index)
+            items.append(index + 1)
+    last = TIMESTAMP.get(batch)
+    if timestamp is not last and natural(timestamp) != natural(last):
+        TIMESTAMP.set(batch, timestamp)
+        (<list?>RUN_STARTS.get(batch)).append(index)
+        (<list?>RUN_TIMESTAMPS.get(batch)).append(timestamp)
+    if key is not None:
+        items = KEYS.get(batch)
+        while len(items) < index:
+            items.append(None)
+        items.append(key)
+    values.append(value)
+    return index
+
+
+@cython.final
+cdef class Appender:
+    """`Accumulator.append` for the open `topics`. `open_batch(queue)` starts a batch.
+
+    `send` accepts records only during the wall-clock millisecond `now_ms`, so the owner's checks run at least once
+    per millisecond. Setting it to None makes them run for the next record.
+    """
+
+    cdef public object now_ms
+    cdef object machine, open_batch
+    cdef dict topics
+    cdef int64_t buffer_memory
+    cdef Py_ssize_t index  # of the last record in its batch
+
+    def __cinit__(self, machine, dict topics not None, open_batch):
+        if INDEX is None:
+            find_slots()
+        self.machine, self.topics, self.open_batch = machine, topics, open_batch
+        self.buffer_memory = int(min(machine.buffer_memory, 2**62))
+
+    cdef object route(self, topic, key, partition, int64_t limit):
+        cdef list queues = QUEUES.get(topic)
+        cdef uint32_t count = COUNT.number(topic)
+        if partition is not None:
+            return queues[partition] if 0 <= natural(partition) < count else None
+        if key is None:
+            queue = RUN.get(topic)
+            batch = None if queue is None else OPEN.get(queue)
+            return queue if batch is not None and SIZE.number(batch) <= limit else topic.keyless_queue(limit)
+        partitioner = PARTITIONER.get(topic)
+        if (type(partitioner) is sticky_key_hash or type(partitioner) is key_hash) and length(key) < LONG_KEY:
+            return queues[crc32c(key) % count]
+        return queues[partitioner.for_key(key, count)]
+
+    cdef object append(
+        self, topic, key, value, const char* headers, Py_ssize_t used, int64_t size, timestamp, partition
+    ):
+        """Return the record's batch, or None if it was not appended."""
+        if size + EMPTY_SIZE > min(RECORD_LIMIT.number(topic), self.buffer_memory - BUFFERED.number(self.machine)):
+            return None
+        cdef int64_t limit = BATCH_LIMIT.number(topic) - size
+        try:
+            queue = self.route(topic, key, partition, limit)
+        except Exception:  # from a custom partitioner
+            return None
+        if queue is None:
+            return None
+        batch = OPEN.get(queue)
+        if batch is None or SIZE.number(batch) > limit:
+            batch = self.open_batch(queue)
+        self.index = add_to_batch(batch, key, value, headers, used, timestamp, partition is not None)
+        SIZE.add(batch, size)
+        BUFFERED.add(self.machine, size)
+        APPENDED.add(self.machine, 1)
+        return batch
+
+    cdef inline object delivery(self, batch):
+        made = ALLOCATE(BATCH.owner)
+        BATCH.set(made, batch)
+        INDEX.set(made, self.index)
+        return made
+
+    def send(self, name, value, key, headers, partition, timestamp, /):
+        """Append a record and return its delivery, or None."""
+        cdef Checked record
+        if natural(self.now_ms) != wall_ms():
+            return None
+        if timestamp is None:
+            timestamp = self.now_ms
+        topic = self.topics.get(name)
+        if topic is None or not check(&record, key, value, headers, timestamp):
+            return None
+        batch = self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
+        return None if batch is None else self.delivery(batch)
+
+    def extend(self, topic, records, partition, now_ms, list batches not None, list indexes not None, /):
+        """Append `records[len(batches):]` until one is not accepted, and note each one's batch and index."""
+        cdef Checked record
+        while len(batches) < len(records):
+            item = records[len(batches)]
+            key = headers = timestamp = None
+            if type(item) is tuple and len(<tuple>item) == 3:
+                key, value, headers = <tuple>item
+            elif type(item) is tuple and len(<tuple>item) == 2:
+                key, value = <tuple>item
+            elif type(item) is Message:
+                key, value, headers, timestamp = item.key, item.value, item.headers, item.timestamp
+            else:
+                value = item
+            if timestamp is None:
+                timestamp = now_ms
+            if not check(&record, key, value, headers, timestamp):
+                return
+            batch = self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
+            if batch is None:
+                return
+            batches.append(batch)
+            indexes.append(self.index)
+
+
+@cython.final
+cdef class Handoff:
+    """The per-record work of the synchronous `Inbox`. `now_ms` works as in `Appender`."""
+
+    cdef public object now_ms
+    cdef object inbox, entries, push, popleft
+    cdef Appender appender
+    cdef Slot put_bytes, taken_bytes, awake, closed
+    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, event, tell, urgent
+
+    def __cinit__(self, inbox, type delivery not None, Appender appender not None):
+        self.inbox, self.appender, self.entries = inbox, appender, inbox._entries
+        self.push, self.popleft = self.entries.append, self.entries.popleft
+        self.put_bytes, self.taken_bytes = slots(type(inbox), "_put_bytes _taken_bytes")
+        self.awake, self.closed = slots(type(inbox), "_awake closed")
+        self.owner, self.size, self.topic, self.value = slots(delivery, "_inbox _size _topic _value")
+        self.key, self.headers, self.partition, self.timestamp = slots(delivery, "_key _headers _partition _timestamp")
+        self.inner, self.error, self.event, self.tell = slots(delivery, "_inner _error _event _tell")
+        self.urgent = Slot(delivery, "_urgent")
+
+    def put(self, topic, value, key, headers, partition, timestamp, /):
+        """Queue a record and return its delivery, or None. Any thread may call this."""
+        cdef Checked record
+        if natural(self.now_ms) != wall_ms():
+            return None
+        if timestamp is None:
+            timestamp = self.now_ms
+        if not check(&record, key, value, headers, timestamp):
+            return None
+        cdef int64_t size = record.size + EMPTY_SIZE
+        made = ALLOCATE(self.owner.owner)
+        PyObject_GC_UnTrack(<void*>made)  # a completed delivery is in no reference cycle
+        self.owner.set(made, self.inbox)
+        self.size.set(made, size)
+        self.topic.set(made, topic)
+        self.value.set(made, value)
+        self.key.set(made, key)
+        self.headers.set(made, PyBytes_FromStringAndSize(record.headers, record.used))
+        self.partition.set(made, partition)
+        self.timestamp.set(made, timestamp)
+        self.inner.set(made, None)
+        self.error.set(made, None)
+        self.event.set(made, None)
+        self.tell.set(made, None)
+        self.urgent.set(made, False)
+        # No Python code runs from here on, so the GIL makes the checks and the append one step.
+        cdef int64_t waiting = self.put_bytes.number(self.inbox) - self.taken_bytes.number(self.inbox) + size
+        if waiting > self.appender.buffer_memory - BUFFERED.number(self.appender.machine):
+            return None
+        if self.closed.get(self.inbox) is not False or self.awake.get(self.inbox) is not True:
+            return None
+        self.push(made)
+        self.put_bytes.add(self.inbox, size)
+        return made
+
+    def push_delivery(self, delivery, /):
+        """Queue a delivery that Python code made, without racing with `put`."""
+        self.push(delivery)
+        self.put_bytes.add(self.inbox, self.size.number(delivery))
+
+    def take(self, Py_ssize_t most, /):
+        """Move up to `most` records to the producer, until one is not accepted or has a waiter. Returns how many."""
+        cdef Py_ssize_t taken
+        cdef int64_t size
+        cdef bytes headers
+        for taken in range(most):
+            entry = self.entries[0]
+            if type(entry) is not self.owner.owner or self.error.get(entry) is not None:
+                return taken
+            name = self.topic.get(entry)
+            topic = self.appender.topics.get(name) if isinstance(name, str) else None
+            if topic is None or self.tell.get(entry) is not None:
+                return taken
+            headers, size = self.headers.get(entry), self.size.number(entry)
+            batch = self.appender.append(
+                topic, self.key.get(entry), self.value.get(entry), headers, len(headers), size - EMPTY_SIZE,
+                self.timestamp.get(entry), self.partition.get(entry),
+            )
+            if batch is None:
+                return taken
+            self.inner.set(entry, self.appender.delivery(batch))
+            self.key.set(entry, None)
+            self.value.set(entry, None)
+            self.headers.set(entry, b"")
+            self.taken_bytes.add(self.inbox, size)
+            self.popleft()
+        return most

@@ -1,0 +1,100 @@
+"""Encodes the columns of a producer's batch. Headers are encoded when a record is sent, which also copies them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from operator import sub
+
+from flyq.host import accelerator
+from flyq.model.cbor import decode, encode
+from flyq.model.errors import InvalidRecord
+from flyq.model.limits import MAX_HEADERS_PER_RECORD
+from flyq.records.body import _ARRAY, _HEADS, _head, body_parts, encode_body
+from flyq.records.builder import are_large, record_size, timestamp_deltas
+from flyq.records.header import HEADER_SIZE
+from flyq.records.message import Headers, HeadersLike
+
+NULL = b"\xf6"
+_ARRAY_HEADS = [_head(_ARRAY, count) for count in range(24)]
+
+
+class _Names(dict[str, tuple[bytes, int]]):
+    """Caches the encoded start of a header and its share of `record_size`, by name."""
+
+    def __missing__(self, name: str) -> tuple[bytes, int]:
+        size = 11 + len(name.encode())
+        entry = (_ARRAY_HEADS[2] + encode(name), size)
+        if size < 256 and len(self) < 1000:
+            self[name] = entry
+        return entry
+
+
+_NAMES = _Names()
+
+
+def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
+    """Return a record's entry in the headers column and its share of `record_size`. Raises `InvalidRecord`."""
+    size = 5
+    try:
+        count = len(headers)
+        if count > MAX_HEADERS_PER_RECORD:
+            raise InvalidRecord(f"a record can have at most {MAX_HEADERS_PER_RECORD} headers, got {count}")
+        parts = [_ARRAY_HEADS[count] if count < 24 else _head(_ARRAY, count)]
+        for name, value in headers.items() if type(headers) is not list and isinstance(headers, Mapping) else headers:
+            if type(name) is not str:
+                raise InvalidRecord(f"a name in headers must be a str, not {type(name).__name__}")
+            start, name_size = _NAMES[name]
+            if type(value) is bytes:
+                parts += (start, _HEADS[len(value)], value)
+                size += name_size + len(value)
+            elif value is None:
+                parts += (start, NULL, b"")
+                size += name_size
+            else:
+                raise InvalidRecord(f"a value in headers must be bytes or None, not {type(value).__name__}")
+    except (TypeError, ValueError):
+        raise InvalidRecord(
+            "headers must be a dict or a sequence of (name, value) pairs; names must be valid text"
+        ) from None
+    if len(parts) != 1 + 3 * count:
+        raise InvalidRecord("headers changed size during the call")
+    return b"".join(parts), size
+
+
+def decode_headers(entry: bytes) -> Headers | None:
+    """Reverse `encode_headers`. An empty entry means no headers."""
+    return tuple([(name, value) for name, value in decode(entry)]) if entry else None
+
+
+def size_of(key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
+    """`record_size` for headers in any accepted form."""
+    return record_size(key, value, None) + (encode_headers(headers)[1] if headers else 0)
+
+
+def python_encode_columns(
+    run_starts: list[int],
+    timestamps: list[int],
+    keys: list[bytes | None],
+    values: list[bytes | None],
+    headers: bytearray,
+) -> tuple[bytearray, int]:
+    """Return an uncompressed batch with a zeroed header, and its largest timestamp. See `Batch` for the arguments."""
+    count = len(values)
+    deltas = None
+    if len(timestamps) > 1:
+        deltas = timestamp_deltas(timestamps, list(map(sub, [*run_starts[1:], count], run_starts)))
+    all_keys = keys + [None] * (count - len(keys)) if keys else None
+    rest = (_head(_ARRAY, count), headers, NULL) if headers else (NULL, NULL)
+    # Both encodings end with two null columns, which `rest` replaces.
+    if are_large(values):
+        batch = bytearray().join([bytes(HEADER_SIZE), *body_parts(deltas, all_keys, values, None)[:-1], *rest])
+    else:
+        body = memoryview(encode_body(deltas, all_keys, values, None))
+        batch = bytearray().join([bytes(HEADER_SIZE), body[:-2], *rest])
+    return batch, max(timestamps)
+
+
+if accelerator.ENABLED:
+    from flyq.client.producer._records import encode_columns as encode_columns
+else:
+    encode_columns = python_encode_columns

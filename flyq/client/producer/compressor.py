@@ -1,0 +1,100 @@
+"""Compresses a producer's batches without stalling the event loop.
+
+Large batches go to a thread. Small ones are compressed in the loop, a millisecond at a time, because a thread would
+wait longer for the GIL than the work takes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from flyq.client.events import log
+from flyq.client.producer.batch import Batch
+from flyq.client.producer.queues import PartitionQueue
+from flyq.model.limits import KIB
+from flyq.records.builder import compress_batch
+from flyq.records.compression import NONE
+
+_INLINE_BYTES = 64 * KIB
+"""The most that is compressed in the event loop in one step."""
+_SLICE_SECONDS = 0.001
+_THREAD_BYTES = 4096 * KIB
+
+
+def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], None]) -> list[PartitionQueue]:
+    """Return the ready queues that can be sent now, and submit the first batch of the others."""
+    plain = [queue for queue in queues if queue.batches and not queue.batches[0].compressed]
+    inline = sum(queue.batches[0].size for queue in plain) <= _INLINE_BYTES
+    for queue in plain:
+        batch = queue.batches[0]
+        if not inline and not batch.compressing:
+            submit(batch)
+            if batch is queue.open:
+                queue.open = None
+    return [queue for queue in queues if queue.batches and not queue.batches[0].compressing]
+
+
+class Compressor:
+    """One per producer. `on_ready` is called when batches can be sent."""
+
+    def __init__(self, codec: int, on_ready: Callable[[], None]) -> None:
+        self._codec = codec
+        self._on_ready = on_ready
+        self._loop = asyncio.get_running_loop()
+        self._batches: deque[Batch] = deque()
+        self._running = False
+
+    def submit(self, batch: Batch) -> None:
+        """Take a batch that accepts no more records."""
+        batch.compressing = True
+        self._batches.append(batch)
+        if not self._running:
+            self._running = True
+            self._loop.call_soon(self._step)
+
+    def _step(self) -> None:
+        until = self._loop.time() + _SLICE_SECONDS
+        large: dict[Batch, bytearray] = {}
+        size = 0
+        while self._batches and size < _THREAD_BYTES and self._loop.time() < until:
+            batch = self._batches.popleft()
+            if batch.done or batch.moved:
+                continue
+            plain = batch.seal(NONE)
+            if len(plain) <= _INLINE_BYTES:
+                batch.set_compressed(self._compress(plain))
+            else:
+                large[batch] = plain
+                size += len(plain)
+        if not large:
+            self._finish(large)
+            return
+        try:
+            # Not the default executor: its threads may all be waiting for this producer.
+            threading.Thread(target=self._work, args=(large,), name="flyq-compress", daemon=True).start()
+        except RuntimeError:  # the interpreter is shutting down, or the thread limit is reached
+            self._work(large)
+
+    def _work(self, large: dict[Batch, bytearray]) -> None:
+        results = {batch: self._compress(plain) for batch, plain in large.items()}
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._finish, results)
+
+    def _compress(self, plain: bytearray) -> bytearray:
+        try:
+            return compress_batch(plain, self._codec)
+        except Exception:
+            log.exception("compression failed; the batch is sent uncompressed")
+            return plain
+
+    def _finish(self, results: dict[Batch, bytearray]) -> None:
+        for batch, data in results.items():
+            batch.set_compressed(data)
+        self._running = bool(self._batches)
+        if self._running:
+            self._loop.call_soon(self._step)
+        self._on_ready()
