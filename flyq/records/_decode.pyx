@@ -35,6 +35,7 @@ cdef enum:
     CBOR_NULL = 0xF6
     CACHED_NAMES = 16
     SMALL_BATCH = 512
+    MIN_COST = 1024  # each decompression has a fixed cost
 
 cdef object crc32c = iscsi
 cdef int64_t MAX_BATCH_BYTES = limits.MAX_BATCH_BYTES
@@ -210,7 +211,7 @@ cdef class RecordSequence:
             if h.count and h.codec:
                 if body.end - body.at < 4 or be32(body.at) > max_decompressed:
                     break
-                max_decompressed -= be32(body.at)
+                max_decompressed -= max(<int64_t>be32(body.at), <int64_t>MIN_COST)
             if check_crc and not crc_matches(view, span.at, at, &h):
                 break
             try:
@@ -293,16 +294,16 @@ cdef class RecordSequence:
             for j in range(pairs):
                 if not read_pair(s, &name, &value):
                     return False
-                self.name(j, name)  # validates UTF-8
+                self.name(j, &name)  # validates UTF-8
         return True
 
-    cdef inline object name(self, size_t index, Span s):
+    cdef inline object name(self, size_t index, const Span* s):
         """Decode a header name. Consecutive records usually have the same names in the same order."""
         index %= CACHED_NAMES
         cdef Span known = self.name_spans[index]
         if known.at == NULL or known.end - known.at != s.end - s.at or memcmp(known.at, s.at, s.end - s.at):
             self.names[index] = PyUnicode_DecodeUTF8(<const char*>s.at, s.end - s.at, NULL)
-            self.name_spans[index] = s
+            self.name_spans[index].at, self.name_spans[index].end = s.at, s.end
         return self.names[index]
 
     cdef tuple headers(self, Span s):
@@ -315,7 +316,7 @@ cdef class RecordSequence:
         for i in range(n):
             if not read_pair(&s, &name, &value):
                 raise BufferError("the batch was modified after it was validated")
-            pair = (self.name(i, name), to_bytes(value))
+            pair = (self.name(i, &name), to_bytes(value))
             PyObject_GC_UnTrack(<PyObject*>pair)
             Py_INCREF(pair)
             PyTuple_SET_ITEM(result, i, pair)

@@ -37,6 +37,8 @@ def python_scan_run(data: memoryview, offset: int, limit: int, epoch: int, check
 
 
 if accelerator.ENABLED:
-    from flyq.records._decode import scan_run as scan_run
+    from flyq.records import _decode
+
+    scan_run = _decode.scan_run
 else:
     scan_run = python_scan_run

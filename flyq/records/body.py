@@ -16,7 +16,7 @@ import sys
 from array import array
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import msgspec
 
@@ -149,7 +149,7 @@ def _small_body(body: Buffer, count: int) -> Columns | None:
         found = _typed(decode(body, max_depth=4))
     except (MalformedCbor, msgspec.ValidationError):
         return None
-    keys, values, headers = found.keys, found.values, found.headers
+    keys, values, headers = found.keys, found.values, cast("list[Headers | None] | None", found.headers)
     for column in (keys, values, headers):
         if column is not None and len(column) != count:
             return None
@@ -209,6 +209,6 @@ def _headers(column: Any, count: int) -> list[Headers | None]:
     if type(column) is not list or len(column) != count:
         raise CorruptBatch(f"the headers column does not contain {count} entries")
     try:
-        return _typed((None, None, [], column, None)).headers or []
+        return cast("list[Headers | None]", _typed((None, None, [], column, None)).headers)
     except msgspec.ValidationError:
         raise CorruptBatch("the headers column must contain only [name, value] pairs") from None

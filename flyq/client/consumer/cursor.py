@@ -8,6 +8,7 @@ can change without the event loop: the time, and the view that the heartbeat thr
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from importlib import import_module
 from operator import length_hint
 from typing import TYPE_CHECKING, Protocol
 
@@ -71,4 +72,4 @@ class PythonCursor:
 if TYPE_CHECKING or not accelerator.ENABLED:
     Cursor = PythonCursor
 else:
-    from flyq.client.consumer._cursor import Cursor as Cursor
+    Cursor = import_module("flyq.client.consumer._cursor").Cursor

@@ -12,24 +12,26 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.ids import TopicPartition
 from flyq.records.compression import NONE, plain_size
-from flyq.records.header import HEADER_SIZE, BatchHeader, check_batch, parse_header
+from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, check_batch, computed_crc, parse_header
 from flyq.records.reader import decode_columns, record_offsets, record_timestamps
 
 if accelerator.ENABLED:
-    from flyq.records._decode import RecordSequence
+    from flyq.records import _decode
 
 Decoded = tuple[Sequence[ConsumerRecord], int, int]
 """The records of consecutive batches, the size of those batches, and the offset after them."""
 
 _MAX_INLINE = 256 * 1024
 """The most bytes that the event loop decompresses at a time. Larger batches go to a thread."""
+_MIN_COST = 1024
+"""What a batch counts towards `_MAX_INLINE` at least, since each has a fixed cost."""
 
 
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
     """Refuse a damaged batch, or one that would inflate beyond `max_decompressed` bytes, before anything of that
     size is allocated. Raises `CorruptBatch` naming the offsets."""
-    if check_crc:
-        check_batch(batch, 0, len(batch))
+    if check_crc and (header.magic != MAGIC or computed_crc(batch, 0, header.size) != header.crc):
+        check_batch(batch, 0, len(batch))  # names the error
     if header.codec == NONE or header.record_count == 0:
         return
     where = {"offset": header.base_offset, "last_offset": header.last_offset}
@@ -78,7 +80,7 @@ def python_read_run(
     while at < len(data) and len(records) < max_records:
         header = parse_header(data, at)
         batch = data[at : at + header.size]
-        budget -= _decompressed_size(batch, header)
+        budget -= max(_decompressed_size(batch, header), _MIN_COST)
         if at and budget < 0:
             break
         try:
@@ -97,7 +99,7 @@ def compiled_read_run(
     tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
 ) -> Decoded:
     """Like `python_read_run`, which also handles any batch that the accelerator does not accept."""
-    records = RecordSequence(ConsumerRecord, tp.topic, tp.partition)
+    records = _decode.RecordSequence(ConsumerRecord, tp.topic, tp.partition)
     budget = _decompression_budget(data, settings)
     size, next_offset = records.load(data, from_offset, max_records, budget, settings.check_crcs)
     return (records, size, next_offset) if size else python_read_run(tp, data, from_offset, max_records, settings)

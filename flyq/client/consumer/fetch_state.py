@@ -57,9 +57,31 @@ class PartitionState:
     `was_reset`: the position was reset because it was out of range; the group assignment clears this."""
 
     __slots__ = (
-        "_position", "attempts", "buffered", "decoded", "empty", "error", "fetch_from", "generation", "high_watermark",
-        "in_flight", "last_epoch", "log_start", "moved_to", "moves", "on_settle", "paused", "ready", "reset",
-        "retry_at", "skip_to", "topic_id", "tp", "trouble", "was_reset",
+        "_position",
+        "attempts",
+        "buffered",
+        "decoded",
+        "empty",
+        "error",
+        "fetch_from",
+        "generation",
+        "high_watermark",
+        "in_flight",
+        "last_epoch",
+        "log_start",
+        "moved_to",
+        "moves",
+        "on_settle",
+        "paused",
+        "ready",
+        "reported_end",
+        "reset",
+        "retry_at",
+        "skip_to",
+        "topic_id",
+        "tp",
+        "trouble",
+        "was_reset",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, topic_id: int) -> None:
@@ -87,6 +109,8 @@ class PartitionState:
         self.error: FlyqError | None = None
         self.skip_to = -1
         self.high_watermark = -1
+        self.reported_end = -1
+        """The high watermark in the latest response, which can be lower after a leader change."""
         self.log_start = -1
         self.attempts = 0
         self.retry_at = 0.0
@@ -264,7 +288,7 @@ class FetchState:
         enough = min(2 * room, UNSENT_BYTE_BUDGET)  # more than a broker sends, since the estimate may be too high
         chosen: list[_Routed] = []
         for state, view in states:
-            if (backlog := state.high_watermark - state.fetch_from) > 0:
+            if (backlog := state.reported_end - state.fetch_from) > 0:
                 chosen.append((state, view))
                 expected += min(backlog * self._bytes_per_offset, most)
                 if expected >= enough:
@@ -274,7 +298,7 @@ class FetchState:
         if now < self._caught_up_due.get(broker, 0.0):
             return chosen
         self._caught_up_due[broker] = now + _CAUGHT_UP_INTERVAL
-        caught_up = [routed for routed in states if routed[0].fetch_from >= routed[0].high_watermark]
+        caught_up = [routed for routed in states if routed[0].fetch_from >= routed[0].reported_end]
         return caught_up + chosen if len(caught_up) + len(chosen) <= MAX_PARTITIONS_PER_REQUEST else states
 
     def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
@@ -316,7 +340,9 @@ class FetchState:
         state = ticket.state
         if ticket.generation != state.generation:
             return False
-        state.high_watermark = max(state.high_watermark, result.high_watermark)  # I7: a new leader may not know it yet
+        if result.high_watermark > state.high_watermark:  # I7: a new leader may not know it yet
+            state.high_watermark = result.high_watermark
+        state.reported_end = result.high_watermark
         state.log_start = result.log_start_offset
         state.attempts = 0
         state.trouble = None

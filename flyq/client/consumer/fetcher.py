@@ -34,6 +34,7 @@ from flyq.model.messages.core import FetchResponse, FetchResult, Message
 from flyq.protocol import apis
 
 _NEVER = float("inf")
+_NO_DATA = memoryview(b"")
 _TELL_SECONDS = 1.0
 _SMALL_RESPONSE = 16 * 1024
 """A waiting application gets up to this many bytes before the next fetch is sent, which shortens their latency."""
@@ -76,6 +77,7 @@ class Fetcher:
         self._behind = NewLeaderBackoff()
         self._told_at = -_TELL_SECONDS
         self._closed = False
+        self._pump_due = False
         self.resolver = PositionResolver(cluster, self.state, self._policy, self._changed_by_resolver)
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
@@ -144,7 +146,12 @@ class Fetcher:
 
     # -- fetching -----------------------------------------------------------------------------------------
 
+    def _pump_if_due(self) -> None:
+        if self._pump_due:
+            self.pump()
+
     def pump(self) -> None:
+        self._pump_due = False
         if self._closed:
             return
         now = self._loop.time()
@@ -291,7 +298,8 @@ class Fetcher:
                 self._take(fetch, response, payload)
                 if self._waiters and 0 < len(payload) <= _SMALL_RESPONSE:
                     self._wake()
-                    self._loop.call_soon(self.pump)
+                    self._pump_due = True
+                    self._loop.call_soon(self._pump_if_due)
                     return
             else:
                 error = ConnectionLost("the fetch response does not match the request")
@@ -302,14 +310,13 @@ class Fetcher:
 
     @staticmethod
     def _fits(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:
-        return len(response.partitions) == len(plan.tickets) and sum(
-            max(result.size, 0) for result in response.partitions
-        ) == len(payload)
+        sizes = [result.size for result in response.partitions if result.size > 0]
+        return len(response.partitions) == len(plan.tickets) and sum(sizes) == len(payload)
 
     def _take(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
         at, now, plan = 0, self._loop.time(), fetch.plan
         for ticket, result, asked in zip(plan.tickets, response.partitions, plan.request.partitions, strict=True):
-            data = payload[at : at + result.size]
+            data = payload[at : at + result.size] if result.size > 0 else _NO_DATA
             at += len(data)
             if result.error:
                 self._refused(ticket, result, now, fetch.broker, asked.leader_epoch)

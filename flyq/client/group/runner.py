@@ -83,7 +83,7 @@ class _Pass:
 
     since: float
     deadline: float
-    finished: int = 0
+    finished_any: bool = False
     running: ConsumerRecord | None = None
     """The record, from the first backlog entry, whose handler has been called."""
     registered: _Item | None = None
@@ -313,7 +313,7 @@ class Runner:
             elif self._warn_if_plain:
                 self._warn_plain()
             current.running = None
-            current.finished += 1
+            current.finished_any = True
             owned.at_work -= 1
             tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
@@ -331,7 +331,7 @@ class Runner:
             current.registered = _Item(owned, tracker, current.running)
             self._scheduler.occupy(self._order_key(current.running))
             self._since[current.registered] = current.since
-        if not current.finished or not _is_current(self._context):  # each record needs its own task anyway
+        if not current.finished_any or not _is_current(self._context):  # each record needs its own task anyway
             self._queue_backlog()
 
     def _after_pass(self) -> None:

@@ -36,7 +36,7 @@ def consume(read_run: Callable[..., Any], data: memoryview, offset: int, limit: 
 
 def compare_decoders(data: bytes) -> None:
     if accelerator.ENABLED:  # it must be memory-safe without the checks that the consumer makes first
-        records = decode.RecordSequence(ConsumerRecord, "t", 1)
+        records = decode._decode.RecordSequence(ConsumerRecord, "t", 1)
         assert records.load(exact(data), 0, 1000, 1 << 20, False)[0] <= len(data)
         assert records[:] == list(records)
     whole = exact(data[: sum(header.size for _, header in iter_headers(data))])

@@ -389,3 +389,13 @@ def test_requests_are_trimmed_to_the_backlog_without_starving_any_partition() ->
         answer(fetch, plan, *[batch(0, 2, 100) if tp == served else b"" for tp in asked])
     assert all(state.ready for state in fetch.partitions.values())
     assert polled_at == list(range(0, 49, 2))
+
+
+def test_a_backlog_that_a_new_leader_cannot_serve_yet_does_not_block_other_partitions() -> None:
+    fetch = machine(*[TopicPartition("t", number) for number in range(50)], fetch_max_bytes=10_000)
+    answer(fetch, start(fetch), batch(0, 2, 100), *[b""] * 49)
+    plan = start(fetch)
+    fetch.finished(1, plan)
+    for ticket in plan.tickets:
+        fetch.received(ticket, FetchResult(high_watermark=0), memoryview(b""), 0)
+    assert set(start(fetch).tickets).isdisjoint(plan.tickets)

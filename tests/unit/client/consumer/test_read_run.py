@@ -87,8 +87,8 @@ def test_records_before_an_invalid_batch_are_returned(read, headers):
 
 @both
 def test_one_call_decompresses_a_bounded_amount(read):
-    small, large = (bytes(encode_batch([1], None, [bytes(size)], codec=2)) for size in (100_000, 300_000))
-    for data, count in ((small * 9, 2), (small + large, 1), (large * 2, 1)):
-        assert len(read(TP, memoryview(data), 0, 100, ConsumerSettings())[0]) == count
+    tiny, small, large = (bytes(encode_batch([1], None, [bytes(size)], codec=2)) for size in (1, 100_000, 300_000))
+    for data, count in ((tiny * 300, 256), (small * 9, 2), (small + large, 1), (large * 2, 1)):
+        assert len(read(TP, memoryview(data), 0, 1000, ConsumerSettings())[0]) == count
     with pytest.raises(CorruptBatch, match="max_decompressed_bytes"):
         read(TP, memoryview(small), 0, 100, ConsumerSettings(max_decompressed_bytes=99_999))
