@@ -31,7 +31,7 @@ from flyq.host import accelerator
 
 SAVED = ROOT / "bench" / "results" / "headline.json"
 _SHUTDOWN_SECONDS = 15
-_WEIGHTS = {1: 1.0, 3: 1.3}
+_WEIGHTS = {1: 1.0, 3: 1.5}
 """The relative time that a row needs, by cluster size."""
 
 
@@ -64,11 +64,12 @@ async def measure(
         share = len(own) * _WEIGHTS[nodes] / sum(_WEIGHTS[row.setup.nodes] for row in rows if row.setup.nodes >= nodes)
         end = time.monotonic() + (deadline - time.monotonic()) * share
         listener = any(row.system == "flyq" and (row.client in KAFKA_CLIENTS or row.action == "cross") for row in own)
-        took: dict[tuple[Row, ...], float] = {}
+        took: dict[Row, float] = {}
         async with aclosing(Stage(options._replace(nodes=nodes, kafka_listener=listener), report)) as stage:
             for group in schedule(own, options.runs):
                 begin, setup = time.monotonic(), stage.setup_seconds
-                if group in took and begin + took[group] > end:
+                sources = [row.source for row in group]
+                if group[0] in took and begin + sum(took[row] for row in {*group, *sources} & took.keys()) > end:
                     continue
                 try:
                     async with asyncio.timeout(None if deadline == math.inf else deadline - begin):
@@ -76,7 +77,7 @@ async def measure(
                 except TimeoutError:
                     print("bench: the time limit was reached; see --minutes", file=sys.stderr)
                     return
-                took[group] = time.monotonic() - begin - (stage.setup_seconds - setup)
+                took |= dict.fromkeys(group, (time.monotonic() - begin - stage.setup_seconds + setup) / len(group))
 
 
 def run(given: argparse.Namespace, command: str, rows: Sequence[Row], results: Results, output: Path | None) -> None:

@@ -24,8 +24,11 @@ Brokers = FlyqServer | FlyqCluster | System
 
 MAX_RECORDS = 8 * GIB // 320
 """Limits a run to about 8 GiB over all replicas."""
-GRACE_SECONDS = 30
-"""How much longer than its run a client process may take."""
+
+
+def time_limit(row: Row, options: Options) -> float:
+    """Return the seconds after which a row's client counts as hung."""
+    return options.seconds + 40 + row.setup.partitions / 10
 
 
 class Topic(NamedTuple):
@@ -58,19 +61,15 @@ async def run_client(row: Row, topic: Topic, options: Options) -> Sample:
     job = Job(
         action, row.client, address, topic.name, setup.partitions, setup.shape, options.seconds, records, brokers.pids
     )
-    variables = {"FLYQ_NO_EXTENSIONS": "1" if row.system == "pure" else ""}
-    sample = await run_python(["-m", "bench.headline.worker", msgspec.json.encode(job).decode()], variables, options)
+    environment = os.environ | ({"FLYQ_NO_EXTENSIONS": "1"} if row.system == "pure" else {})
+    log = options.folder / "client.log"
+    log.unlink(missing_ok=True)
+    command = sys.executable, "-m", "bench.headline.worker", msgspec.json.encode(job).decode()
+    child = await Child.start(*command, log=log, environment=environment)
+    try:
+        sample = msgspec.json.decode(await child.line("sample", time_limit(row, options)), type=Sample)
+    finally:
+        await child.kill()
     if action == "produce":
         verify(int(sample["records"]) + setup.partitions, await topic.count())
     return sample
-
-
-async def run_python(arguments: list[str], variables: dict[str, str], options: Options) -> Sample:
-    """Return the sample that a Python process prints."""
-    log = options.folder / "client.log"
-    log.unlink(missing_ok=True)
-    child = await Child.start(sys.executable, *arguments, log=log, environment=os.environ | variables)
-    try:
-        return msgspec.json.decode(await child.line("sample", options.seconds + GRACE_SECONDS), type=Sample)
-    finally:
-        await child.kill()

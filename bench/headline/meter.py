@@ -73,7 +73,7 @@ class Meter:
     def groups(self) -> Iterator[str]:
         """Yield a new group ID for each pass over the topic until the run is over."""
         for number in itertools.count():
-            if self._spent[0] >= self._job.seconds:
+            if self._spent[0] >= self._job.seconds or (number and self._job.seconds < 1):  # a smoke run makes one pass
                 return
             yield f"bench-{os.getpid()}-{number}"
 

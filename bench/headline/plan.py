@@ -92,7 +92,8 @@ def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
         if not full and client == "serial-send_many" and setup != Setup():
             continue
         row, kafka = Row(setup, action, "flyq", client), Row(setup, action, "kafka", "confluent")
-        yield Target(NATIVE, label, row, (kafka,), bound if headline else None)
+        if full or setup.partitions < 1000:  # Kafka needs up to a minute for such a topic
+            yield Target(NATIVE, label, row, (kafka,), bound if headline else None)
         if client not in _BASIC:
             continue
         if headline or full:
@@ -110,8 +111,10 @@ def _formats() -> Iterator[Target]:
         yield Target(FORMATS, f"{label}: another client's p99", cross, (same,), 2, "p99")
 
 
-def _latency(setup: Setup) -> Iterator[Target]:
+def _latency(setup: Setup, full: bool) -> Iterator[Target]:
     for action, label in (("paced-produce", "acknowledgement"), ("paced-end-to-end", "end to end")):
+        if not full and setup.nodes > 1 and action == "paced-end-to-end":
+            continue
         row = Row(setup, action, "flyq")
         peers = (row._replace(system="kafka"), row._replace(system="nats"))
         yield Target(LATENCY, f"{label}, median / best peer", row, peers, 1.25, "p50")
@@ -148,7 +151,7 @@ def make_targets(full: bool) -> list[Target]:
     return [
         *(target for setup in setups for target in _throughput(setup, full)),
         *_formats(),
-        *(target for setup in paced for target in _latency(setup)),
+        *(target for setup in paced for target in _latency(setup, full)),
         *_resources(),
     ]
 
@@ -181,5 +184,11 @@ def schedule(rows: Sequence[Row], runs: int) -> list[tuple[Row, ...]]:
         groups[row.setup, kind] = (*groups.get((row.setup, kind), ()), row)
     headline = [group for (setup, kind), group in groups.items() if (setup, kind) == (Setup(setup.nodes), "produce")]
     others = [group for group in groups.values() if group not in headline]
-    repeated = [group for group in others if group[0].action != "start"]
-    return [*headline, *others, *headline * (runs - 1), *repeated * (runs - 1)]
+    core = [tuple(filter(_is_core, group)) for group in headline]
+    rest = [tuple(itertools.filterfalse(_is_core, group)) for group in headline]
+    rest += [group for group in others if group[0].action != "start"]
+    return [group for group in (*headline, *others, *core * (runs - 1), *rest * (runs - 1)) if group]
+
+
+def _is_core(row: Row) -> bool:
+    return row.action != "cross" and row.client not in ("run", "serial-send_many")

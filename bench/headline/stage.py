@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from bench.flyq_cluster import first_record, running_system
-from bench.headline.brokers import GRACE_SECONDS, Brokers, Topic, run_client, temporary_topic
+from bench.headline.brokers import Brokers, Topic, run_client, temporary_topic, time_limit
 from bench.headline.meter import Sample
 from bench.headline.plan import Row, Setup
 from bench.headline.release import release_latency
@@ -51,7 +51,7 @@ class Stage:
         for source in dict.fromkeys(row.source for row in group):
             pending = [row for row in group if row.source == source]
             try:
-                async with asyncio.timeout((len(pending) + 3) * (self._options.seconds + GRACE_SECONDS)):
+                async with asyncio.timeout((len(pending) + 3) * time_limit(source, self._options)):
                     if source.action == "produce":
                         await self._throughput(source, pending)
                     else:
@@ -113,7 +113,7 @@ class Stage:
         options = self._options._replace(records=max(int(self._options.seconds * paced.RATE), 1))
         if row.system == "release":
             await self._settle()
-            return release_latency(row, options, options.seconds + GRACE_SECONDS)
+            return release_latency(row, options, time_limit(row, options))
         if row.system == "kafka" and "paced" not in self._warm and not options.quick:
             await self._paced(row._replace(action="paced-end-to-end"), options._replace(records=10 * paced.RATE))
             self._warm.add("paced")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 from flyq.client.consumer import decode
 from flyq.client.records import ConsumerRecord
@@ -12,9 +13,13 @@ from flyq.client.settings import ConsumerSettings
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
+from flyq.model.messages.core import ErrorResponse
+from flyq.protocol.assembler import ByteBudget, FrameAssembler
+from flyq.protocol.codec import decode_message, encode_message
+from flyq.protocol.frame import pack_frame
 from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
 from flyq.records.builder import encode_batch
-from flyq.records.header import HEADER_SIZE, iter_headers
+from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
 from tests.fuzz.target import CBOR, Target, exact
 from tests.fuzz.targets import kafka_records
 from tests.fuzz.targets.records import batches, seal_batches
@@ -51,10 +56,40 @@ def compare_scans(data: bytes) -> None:
         assert scan_run(*arguments) == python_scan_run(*arguments)
 
 
+def assert_same(function: Callable[..., object], *arguments: object) -> None:
+    """Assert that a function has the same result or error with and without the accelerator."""
+
+    def outcome() -> str:
+        try:
+            return repr(function(*arguments))
+        except FlyqError as error:
+            return f"{type(error).__name__}: {error}"
+
+    compiled = outcome()
+    with patch.object(accelerator, "ENABLED", False):
+        assert compiled == outcome(), arguments
+
+
+def assemble(data: bytes, max_metadata: int = 2000, max_payload: int = 5000) -> object:
+    budget = ByteBudget()
+    assembler = FrameAssembler(exact(data), budget, max_metadata=max_metadata, max_payload=max_payload)
+    frames = assembler.received(len(data))
+    return [(each.header, bytes(each.metadata), bytes(each.payload), each.cost) for each in frames], budget.used
+
+
+def compare_request_parsers(data: bytes) -> None:
+    assert_same(assemble, data)
+    assert_same(lambda: encode_message(decode_message(ErrorResponse, exact(data))))
+    assert_same(check_batch, exact(data), 0, len(data))
+
+
+_MESSAGE = encode_message(ErrorResponse(1, "é" * 300, {"a": [True, None, -300, 2**40], "b": {"c": b"bytes"}}))
+_FRAME = pack_frame(1, 7, 1, 9, b"meta", 3) + b"abc"
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
 
 TARGETS = (
     Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(at=HEADER_SIZE)),
+    Target("request_parts", compare_request_parsers, [_MESSAGE, _FRAME * 2, _RUN], tree=CBOR),
     Target("batch_run", compare_scans, [*batches(), _RUN]),
 )
 SANITIZED = (*TARGETS, *kafka_records.TARGETS)

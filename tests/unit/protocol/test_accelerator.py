@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from unittest.mock import patch
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.host import accelerator
 from flyq.model import cbor
-from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_CBOR_DEPTH
 from flyq.model.messages.core import ErrorResponse
 from flyq.protocol import codec
-from flyq.protocol.assembler import ByteBudget, FrameAssembler
 from flyq.protocol.frame import crc32c, pack_frame
 from flyq.records.builder import encode_batch
 from flyq.records.header import check_batch
+from tests.fuzz.targets.compiled import assemble, assert_same
 
 pytestmark = pytest.mark.skipif(not accelerator.ENABLED, reason="the accelerator is not in use")
 
@@ -30,18 +26,6 @@ VALUES = st.recursive(
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     max_leaves=10,
 )
-
-
-def assert_same(function: Callable[..., object], *arguments: object) -> None:
-    def outcome() -> str:
-        try:
-            return repr(function(*arguments))
-        except FlyqError as error:
-            return f"{type(error).__name__}: {error}"
-
-    compiled = outcome()
-    with patch.object(accelerator, "ENABLED", False):
-        assert compiled == outcome(), arguments
 
 
 def mutations(data: bytes) -> list[bytearray]:
@@ -76,16 +60,10 @@ def test_damaged_messages() -> None:
 
 @pytest.mark.parametrize(("max_metadata", "max_payload"), [(4, 3), (3, 3), (4, 2)])
 def test_damaged_frames(max_metadata: int, max_payload: int) -> None:
-    def assemble(data: bytearray) -> object:
-        budget = ByteBudget()
-        assembler = FrameAssembler(data + bytes(100), budget, max_metadata=max_metadata, max_payload=max_payload)
-        frames = assembler.received(len(data))
-        return [(each.header, bytes(each.metadata), bytes(each.payload), each.cost) for each in frames], budget.used
-
     for data in mutations(pack_frame(1, 300, 2, 2**32 - 1, b"meta", 3) + b"abc" + pack_frame(4, 0, 0, 0, b"")):
-        assert_same(assemble, data)
+        assert_same(assemble, data, max_metadata, max_payload)
         data[22:26] = crc32c(data[:22] + data[26:30]).to_bytes(4, "big")
-        assert_same(assemble, data)
+        assert_same(assemble, data, max_metadata, max_payload)
 
 
 @pytest.mark.parametrize("excess", [0, 1])
