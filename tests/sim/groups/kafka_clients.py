@@ -154,9 +154,9 @@ class ConsumerClient(KafkaClient):
     def step(self) -> None:
         report = not self.in_sync
         self.commit()
-        if self.in_sync and not self.reconciled and self.world.rng.random() < 0.3:
+        if self.in_sync and not self.reconciled and self.world.rng.random() < 0.5:
+            self.reconciled = report = self.owned == self.target  # a step later, after the rebalance callbacks
             self.adopt(set(self.target))
-            self.reconciled = report = True
         request = KafkaHeartbeat(
             self.group, self.member_id, self.generation, 0, owned=sorted(self.owned) if report else [], topics=["a"],
             rebalance_timeout_ms=8_000, instance=self.instance, subscription=Subscription(("a",)), reports_owned=report,

@@ -80,6 +80,8 @@ class KafkaBroker(Broker):
                 partition.leader_epoch, next(self.commit_numbers), *sender, self.world.wall_ms(), offsets
             )
             self.propose(CommitKafkaOffsets([commit]))
+            if not self.world.healing and self.world.rng.random() < 0.1:  # late enough to outlast a failover
+                self.world.after(self.world.rng.uniform(0, 8), self.world.commit, CommitKafkaOffsets([commit]))
 
 
 class KafkaOracle(Oracle):
