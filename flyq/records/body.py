@@ -28,7 +28,7 @@ from flyq.records.header_scan import check_header_column
 from flyq.records.message import Headers
 
 _BYTES_OR_NULL = {bytes, type(None)}
-_BYTES, _ARRAY = 2, 4  # major types of CBOR
+_BYTES, ARRAY = 2, 4  # major types of CBOR
 _FIVE = b"\x85"  # head of an array of five
 _NULL = 0xF6
 _I32_SIZE = 4
@@ -84,13 +84,13 @@ def body_parts(
     """The same bytes as `encode_body`, in pieces that name the values instead of copying them: for large ones, which
     are then copied once, into the batch. No value may be None."""
     parts = [b""] * (2 * len(values))
-    parts[0::2] = map(_HEADS.__getitem__, map(len, values))
+    parts[0::2] = map(BYTES_HEADS.__getitem__, map(len, values))
     parts[1::2] = values
-    front = _FIVE + encode(_pack("q", timestamps)) + encode(keys) + _head(_ARRAY, len(values))
+    front = _FIVE + encode(_pack("q", timestamps)) + encode(keys) + item_head(ARRAY, len(values))
     return [front, *parts, encode(headers) + encode(_pack("i", offsets))]
 
 
-def _head(major: int, argument: int) -> bytes:
+def item_head(major: int, argument: int) -> bytes:
     """Head of a CBOR item in its shortest form."""
     if argument < 24:
         return bytes([major << 5 | argument])
@@ -102,13 +102,13 @@ class _Heads(dict[int, bytes]):
     """Heads of byte strings by length; the most common ones are kept."""
 
     def __missing__(self, length: int) -> bytes:
-        head = _head(_BYTES, length)
+        head = item_head(_BYTES, length)
         if len(self) < 10_000:
             self[length] = head
         return head
 
 
-_HEADS = _Heads()
+BYTES_HEADS = _Heads()
 
 
 def decode_body(body: Buffer, record_count: int) -> Columns:

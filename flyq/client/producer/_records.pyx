@@ -41,6 +41,7 @@ cdef extern from *:
     object ALLOCATE(object type)
     void PREFETCH(const void* address)
     int64_t wall_ms()
+    Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
     PyObject* PyList_GET_ITEM(object items, Py_ssize_t index)
     void PyObject_GC_UnTrack(void* instance)
@@ -524,10 +525,11 @@ cdef class Handoff:
             )
             if batch is None:
                 return taken
-            self.inner.set(entry, self.appender.delivery(batch))
-            self.key.set(entry, None)
-            self.value.set(entry, None)
-            self.headers.set(entry, b"")
             self.taken_bytes.add(self.inbox, size)
             self.popleft()
+            if Py_REFCNT(entry) > 1:  # otherwise the caller has discarded the delivery
+                self.inner.set(entry, self.appender.delivery(batch))
+                self.key.set(entry, None)
+                self.value.set(entry, None)
+                self.headers.set(entry, b"")
         return most

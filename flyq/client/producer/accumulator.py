@@ -475,6 +475,11 @@ class Accumulator:
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
     @property
+    def is_idle(self) -> bool:
+        """Whether there is nothing to send, wait for or reroute."""
+        return not self._active and not self.recreated
+
+    @property
     def lacks_identity(self) -> bool:
         """Something waits for an identity that is not there."""
         sequencer = self.sequencer

@@ -9,13 +9,13 @@ from flyq.host import accelerator
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import InvalidRecord
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
-from flyq.records.body import _ARRAY, _HEADS, _head, body_parts, encode_body
+from flyq.records.body import ARRAY, BYTES_HEADS, body_parts, encode_body, item_head
 from flyq.records.builder import are_large, record_size, timestamp_deltas
 from flyq.records.header import HEADER_SIZE
 from flyq.records.message import Headers, HeadersLike
 
 NULL = b"\xf6"
-_ARRAY_HEADS = [_head(_ARRAY, count) for count in range(24)]
+_ARRAY_HEADS = [item_head(ARRAY, count) for count in range(24)]
 
 
 class _Names(dict[str, tuple[bytes, int]]):
@@ -39,13 +39,13 @@ def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
         count = len(headers)
         if count > MAX_HEADERS_PER_RECORD:
             raise InvalidRecord(f"a record can have at most {MAX_HEADERS_PER_RECORD} headers, got {count}")
-        parts = [_ARRAY_HEADS[count] if count < 24 else _head(_ARRAY, count)]
+        parts = [_ARRAY_HEADS[count] if count < 24 else item_head(ARRAY, count)]
         for name, value in headers.items() if type(headers) is not list and isinstance(headers, Mapping) else headers:
             if type(name) is not str:
                 raise InvalidRecord(f"a name in headers must be a str, not {type(name).__name__}")
             start, name_size = _NAMES[name]
             if type(value) is bytes:
-                parts += (start, _HEADS[len(value)], value)
+                parts += (start, BYTES_HEADS[len(value)], value)
                 size += name_size + len(value)
             elif value is None:
                 parts += (start, NULL, b"")
@@ -84,7 +84,7 @@ def python_encode_columns(
     if len(timestamps) > 1:
         deltas = timestamp_deltas(timestamps, list(map(sub, [*run_starts[1:], count], run_starts)))
     all_keys = keys + [None] * (count - len(keys)) if keys else None
-    rest = (_head(_ARRAY, count), headers, NULL) if headers else (NULL, NULL)
+    rest = (item_head(ARRAY, count), headers, NULL) if headers else (NULL, NULL)
     # Both encodings end with two null columns, which `rest` replaces.
     if are_large(values):
         batch = bytearray().join([bytes(HEADER_SIZE), *body_parts(deltas, all_keys, values, None)[:-1], *rest])

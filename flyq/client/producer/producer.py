@@ -372,7 +372,7 @@ class Producer:
         *,
         partition: int | None = None,
     ) -> SendResults:
-        """Send records without lingering and wait for all results. A cancelled call may still deliver some of them.
+        """Send records, ignoring `linger_ms`, and wait for all results. A cancelled call may still deliver some.
 
         Args:
             topic: The topic name.

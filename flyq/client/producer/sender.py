@@ -91,7 +91,9 @@ class Sender:
         self._requests_by_broker: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
         self._loop = asyncio.get_running_loop()
-        self._handle: asyncio.Handle | None = None
+        self._soon: asyncio.Handle | None = None
+        self._timer: asyncio.Handle | None = None
+        self._timer_at = _NEVER
         self._stopped = False
         if machine.codec:
             machine.compress_later = Compressor(machine.codec, lambda: self.arm(0.0)).submit
@@ -103,18 +105,22 @@ class Sender:
         """Let `_pump` run at `at` at the latest. A timer that is set for an earlier time stays: it costs one look."""
         if at >= self.due or self._stopped:
             return
-        if self._handle is not None:
-            self._handle.cancel()
-        self.due = at
-        if at <= self._loop.time():
-            self._handle = self._loop.call_soon(self._fired)
-        else:
-            self._handle = self._loop.call_at(at, self._fired)
+        if at <= self._loop.time():  # the timer is kept, so that a lone record does not have to set a new one
+            self.due = -_NEVER
+            self._soon = self._loop.call_soon(self._pump_scheduled)
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self.due = self._timer_at = at
+        self._timer = self._loop.call_at(at, self._fired)
+
+    def _pump_scheduled(self) -> None:
+        self._soon = None
+        self._pump()
 
     def _fired(self) -> None:
         """The timer is used up, also when the loop has rounded it to a moment before its time."""
-        self._handle = None
-        self.due = _NEVER
+        self._timer, self._timer_at = None, _NEVER
         self._pump()
 
     def pump_if_due(self) -> None:
@@ -130,19 +136,19 @@ class Sender:
         self._failover.stop()
         if self._identity is not None:
             self._identity.stop()
-        if self._handle is not None:
-            self._handle.cancel()
+        for handle in (self._soon, self._timer):
+            if handle is not None:
+                handle.cancel()
         self.due = _NEVER
         self._report(self._machine.abandon(error))
         self._on_done()
 
     def _pump(self) -> None:
         now = self._loop.time()
-        if self.due <= now:  # a timer for later stays, see `arm`
-            if self._handle is not None:
-                self._handle.cancel()
-                self._handle = None
-            self.due = _NEVER
+        if self._soon is not None:
+            self._soon.cancel()
+            self._soon = None
+        self.due = self._timer_at
         if self._requests:
             self._abort_late(now)
             if self._failover.suspect(now):
@@ -410,7 +416,8 @@ class Sender:
         broker_requests.resume()
         if not self._stopped:
             self._on_done()
-            self._pump()
+            if not self._machine.is_idle:
+                self._pump()
 
     def _report(self, lost: list[Batch]) -> None:
         report(self._cluster.events, lost)
