@@ -215,6 +215,7 @@ class LocalCluster:
         used = {at.port for each in cluster.brokers for at in each.endpoints.values()}  # also by killed brokers
         ports = [port for port in free_ports(len(used) + 4) if port not in used]
         broker = parse_broker(f"{broker_id}@127.0.0.1:" + ":".join(map(str, ports[:3])))
+        broker = broker._replace(kafka_port=ports[3] if self._kafka else 0)
         now = datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
         write_broker(fs, plan_join(fs, self._directory, cluster, broker, now, rack=rack))
         self.ids.append(broker_id)
