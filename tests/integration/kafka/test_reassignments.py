@@ -10,7 +10,10 @@ from tests.support.timeouts import LONG_SECONDS
 
 
 async def test_alter_list_and_cancel(tmp_path):
-    async with KafkaCluster(tmp_path, 3, security=False) as cluster, raw_client(cluster.kafka_address(cluster.nodes[1])) as raw:
+    async with (
+        KafkaCluster(tmp_path, 3, security=False) as cluster,
+        raw_client(cluster.kafka_address(cluster.nodes[1])) as raw,
+    ):
         await cluster.make_raft_leader(cluster.nodes[1])
         admin = (await cluster.client()).admin
         await admin.create_topics({"t": {"num_partitions": 4, "replication_factor": 1}})

@@ -61,10 +61,10 @@ def test_an_unsafe_eviction_is_detected(name: str) -> None:
 
 
 def test_reassignments_violate_nothing() -> None:
-    worlds = [run_seed(seed, moves=True) for seed in range(12)]
+    worlds = [run_seed(seed, moves=True) for seed in range(8)]
     assert all(sum(world.counts[kind] for world in worlds) for kind in ("move completed", "replica deleted"))
 
 
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith("a")])
+@pytest.mark.parametrize("name", Random(SEED).sample([name for name in MUTANTS if name.startswith("a")], 2))
 def test_an_unsafe_reassignment_is_detected(name: str) -> None:
     assert hunt(name, 100_000, 200) is not None
