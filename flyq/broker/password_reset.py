@@ -36,7 +36,7 @@ VALID_MS = 60_000
 """A request expires, so that a restored copy of the directory cannot reset the password again."""
 
 
-class ResetRequest(msgspec.Struct, frozen=True):
+class ResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """`verifier` holds the user and the new credential. `operator` is the OS user that the command reports."""
 
     verifier: str

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from flyq.broker import password_reset
 from flyq.security.audit.log import Chain, Event, read_line, verify
 from flyq.security.authn.principal_rules import certificate_user, parse_rule
 from flyq.security.authn.scram import ScramClient, ScramServer, make_credential
@@ -86,7 +87,13 @@ def _audit(data: bytes) -> None:
     assert verdict.first <= verdict.last or verdict.faults
 
 
+def _password_reset(body: bytes) -> None:
+    request = password_reset.decode_request(password_reset._sign(body, b"key") + b"\n" + body, b"key", 0)
+    assert abs(request.time_ms) <= password_reset.VALID_MS
+
+
 TARGETS = (
+    Target("password-reset", _password_reset, [b'{"verifier":"v","operator":"root","time_ms":5}'], tree=JSON),
     Target("scram", _scram, _MESSAGES),
     Target("scram-answer", _scram_answer, _ANSWERS),
     Target("verifier", text(_verifier), [write_verifier("ann", _CREDENTIAL).encode()]),
