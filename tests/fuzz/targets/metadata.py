@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from typing import Any, cast, get_args
 
+from flyq.groups.classic import consumer_protocol as consumer
 from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
 from flyq.metadata.commands import commands
 from flyq.metadata.commands import group_commands as groups
 from flyq.metadata.commands import security_commands as security
 from flyq.metadata.image.group_image import OffsetEntry
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
-from flyq.model.feature_levels import SECURITY_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL
+from flyq.model.messages.group import Generation, Subscription
 from flyq.model.security import Operation, ResourceKind
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
 from tests.fuzz.examples import example
@@ -101,13 +104,37 @@ _FULL = _machine()
 _READY = _FULL.image.with_feature_level(50, SECURITY_LEVEL)
 
 
-def _command(data: bytes) -> None:
+def _kafka_commands(previous: int) -> list[bytes]:
+    member = groups.StoredMember(b"m", b"i", "c", "h", 9, 9, ((b"range", b"metadata"),), b"assignment")
+    made = [
+        groups.SetClassicGroup(1, b"c", previous, Generation(1, "stable", b"t", b"range", b"m"), [b"x"], [member], 9),
+        groups.JoinGroup(1, b"g", b"k", ["a"], 9, 9, subscription=Subscription(("a",), b"b.*")),
+        groups.CommitKafkaOffsets(
+            [groups.KafkaCommit(1, previous, b"c", b"m", b"i", 1, 9, [groups.KafkaOffset(2, 0, 7)])]
+        ),
+        groups.DeleteOffsets(b"c", [(2, 0)], 2 * previous, 9),
+    ]
+    return list(map(commands.encode_command, made))
+
+
+def _with_kafka_groups() -> MetadataMachine:
+    machine = MetadataMachine(_CLUSTER)
+    machine.image = _READY.with_feature_level(51, KAFKA_LEVEL)
+    for index, command in enumerate(_kafka_commands(0), 60):
+        assert machine.apply(index, command).reply.ok
+    return machine
+
+
+_KAFKA = _with_kafka_groups()
+
+
+def _command(data: bytes, image: MetadataImage = _READY) -> None:
     """Apply is total, and no reply speaks of a defect."""
     machine = MetadataMachine(_CLUSTER)
-    machine.image = _READY
+    machine.image = image
     outcome = machine.apply(99, data)
     assert "a bug in FlyQ" not in str(outcome.reply)
-    if machine.image is not _READY:
+    if machine.image is not image:
         machine.restore(machine.snapshot(), 99)
 
 
@@ -156,7 +183,10 @@ def _every_command() -> list[bytes]:
 
 TARGETS = (
     Target("command", _command, _every_command(), (), tree=CBOR),
-    Target("image", _image, [_FULL.snapshot(), _secured().snapshot()], tree=CBOR),
+    Target("image", _image, [_FULL.snapshot(), _secured().snapshot(), _KAFKA.snapshot()], tree=CBOR),
+    Target("kafka-group-command", lambda data: _command(data, _KAFKA.image), _kafka_commands(60), (), tree=CBOR),
+    Target("consumer-subscription", consumer.decode_subscription, [consumer.encode_subscription(["a", "b"])], ()),
+    Target("consumer-assignment", consumer.decode_assignment, [consumer.encode_assignment({"a": [0, 1]})], ()),
     Target("offset-record", _offset_record, _offset_records(), tree=CBOR),
     Target("topic-config", _topic_config, _CONFIGS, tree=CBOR),
 )
