@@ -38,6 +38,15 @@ def copy_seconds(segments: list[Path], directory: Path) -> float:
         return time.perf_counter() - began
 
 
+async def fill(client: Client, topic: str, size: int, partitions: int = 1) -> None:
+    """Create a topic with one replica and `size` bytes of records."""
+    await client.admin.create_topics({topic: {"num_partitions": partitions, "replication_factor": 1}})
+    value = os.urandom(RECORD_BYTES)
+    async with client.producer() as producer:
+        for _ in range(size // RECORD_BYTES):
+            await producer.send(topic, value)
+
+
 async def latencies(client: Client, seconds: float) -> list[float]:
     """Send at a fixed rate, without waiting for earlier sends, so that a stall affects all records due during it."""
     async with client.producer(linger_ms=0) as producer:
@@ -96,11 +105,7 @@ async def run(directory: Path, options: argparse.Namespace) -> None:
         await cluster.launch()
         await cluster.serving()
         async with connect(cluster.address, client_id="bench") as client:
-            await client.admin.create_topics({PARTITION.topic: {"num_partitions": 1, "replication_factor": 1}})
-            value = os.urandom(RECORD_BYTES)
-            async with client.producer() as producer:
-                for _ in range(options.size // RECORD_BYTES):
-                    await producer.send(PARTITION.topic, value)
+            await fill(client, PARTITION.topic, options.size)
             await measure_rate(cluster, client)
             if options.throttle:
                 await measure_latency(client, options.throttle, min(4.0, options.size / options.throttle / 3))

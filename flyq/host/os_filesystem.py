@@ -34,9 +34,9 @@ class OsFile:
 
     __slots__ = ("_fd", "path")
 
-    def __init__(self, path: str, flags: int) -> None:
+    def __init__(self, path: str, flags: int, mode: int = 0o640) -> None:
         self.path = path
-        self._fd = os.open(path, flags | os.O_CLOEXEC, 0o640)
+        self._fd = os.open(path, flags | os.O_CLOEXEC, mode)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size

@@ -12,6 +12,8 @@ KAFKA_LEVEL = 5
 """Batches with magic 2, and the groups and offset commits of Kafka clients."""
 REASSIGNMENT_LEVEL = 5
 """Partition reassignments, and brokers that do not vote."""
+RESTORE_LEVEL = 5
+"""Topics that are restored from a backup."""
 
 HIGHEST_LEVEL = 5
 """The highest level that this version supports."""

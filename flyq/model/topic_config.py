@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
@@ -35,9 +35,15 @@ DAY_MS = 86_400_000
 MAX_DURATION_MS = 10**15
 MAX_FLUSH_MESSAGES = 10**12
 
+RESTORED_FROM = "restore.backup.id"
+RESTORE_INCOMPLETE = "restore.incomplete"
+"""Markers that a restore stores with a topic's configuration (M11). Users cannot set them."""
+
 
 class TopicConfig(msgspec.Struct, frozen=True):
     """Parsed configuration. Field names are the keys with `.` written `_`."""
+
+    restoring: ClassVar[bool] = False
 
     segment_bytes: int = GIB
     segment_ms: int = 7 * DAY_MS
@@ -80,6 +86,12 @@ class TopicConfig(msgspec.Struct, frozen=True):
     def compacts(self) -> bool:
         """Is the latest record of each key kept, and what it supersedes removed (S8)?"""
         return "compact" in self.cleanup_policy
+
+
+class RestoringConfig(TopicConfig, frozen=True):
+    """The configuration of a topic whose restore is incomplete (M11)."""
+
+    restoring: ClassVar[bool] = True
 
 
 class ConfigKey(NamedTuple):
@@ -255,12 +267,18 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
         known = TOPIC_CONFIG_KEYS.get(key)
         if known is not None:
             fields[field_name(key)] = known.parse(text)
+    if RESTORE_INCOMPLETE in canonical:
+        fields.update(cleanup_policy="delete", retention_strategy="none", flush_policy="group")
+        return RestoringConfig(**fields)
     return TopicConfig(**fields)
 
 
 def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
     """Every key with its effective value and origin: the name of the last layer that sets it, or `default`. Layers
     hold canonical values, the weakest first."""
-    parsed = parse_topic_config({key: value for layer in layers.values() for key, value in layer.items()})
+    merged = {key: value for layer in layers.values() for key, value in layer.items()}
+    incomplete = merged.pop(RESTORE_INCOMPLETE, "")
+    parsed = parse_topic_config(merged)
     origins = {key: name for name, layer in layers.items() for key in layer}
-    return {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in TOPIC_CONFIG_KEYS}
+    found = {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in TOPIC_CONFIG_KEYS}
+    return found | {RESTORE_INCOMPLETE: (incomplete, "topic")} if incomplete else found

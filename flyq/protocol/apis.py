@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from flyq.model.errors import UnknownApi, UnsupportedVersion
 from flyq.model.messages import authenticate as a
+from flyq.model.messages import backup as bk
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
@@ -92,6 +93,10 @@ ALTER_QUOTA = _register(48, "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResp
 ALTER_REASSIGNMENTS = _register(50, "alter_reassignments", r.AlterReassignmentsRequest, r.AlterReassignmentsResponse)
 LIST_REASSIGNMENTS = _register(51, "list_reassignments", r.ListReassignmentsRequest, r.ListReassignmentsResponse)
 ALTER_BROKER = _register(55, "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse)
+EXPORT_METADATA = _register(60, "export_metadata", bk.ExportMetadataRequest, bk.ExportMetadataResponse)
+EXPORT_RECORDS = _register(61, "export_records", bk.ExportRecordsRequest, bk.ExportRecordsResponse)
+RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse)
+RESTORE_RECORDS = _register(63, "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse)
 
 NEEDED = 30
 """APIs below this number every broker speaks; a client meets brokers that are older than later ones."""

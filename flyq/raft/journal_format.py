@@ -47,7 +47,7 @@ RECORD_HEAD = _RECORD.size + _CRC.size
 """Bytes of a record beside its command."""
 
 RESTORE = (
-    "keep a copy of the data directory, then restore all of it from a backup taken while the broker was stopped; "
+    "keep a copy of the data directory, then start a new broker and run `flyq admin backup restore`; "
     "anything written after the backup is lost"
 )
 

@@ -15,6 +15,7 @@ from flyq.model.errors import (
     FencedLeaderEpoch,
     LogClosed,
     NotReady,
+    PartitionOffline,
     StorageFailed,
     StorageFull,
 )
@@ -177,13 +178,18 @@ class Partition:
     # -- produce ------------------------------------------------------------------------------------------
 
     def produce(
-        self, data: memoryview, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
+        self,
+        data: memoryview,
+        batches: Sequence[tuple[int, BatchHeader]],
+        acks: int,
+        leader_epoch: int,
+        restore: bool = False,
     ) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """Append `data` (writable, checked by `records.validation`) and answer by L6: offsets [base_offset,
         next_offset). The append takes its place in the order of calls before this returns. Raises
         `FencedLeaderEpoch`, `NotReady`, `LogClosed`, what `Leader.produce` raises, and what P3 says to batches with a
         producer id; so may the future."""
-        self._check_epoch(leader_epoch)
+        self._check_epoch(leader_epoch, restore)
         if full := self._context.disk_full:
             raise StorageFull(full)
         driver, pending = self._driver, Pending()
@@ -259,11 +265,13 @@ class Partition:
     async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
         """(offset, timestamp) of the first record at or after `timestamp_ms` below the high watermark, or None."""
         self._check_open()
+        self.check_restored()
         return await self._context.run(self.log.offset_for_timestamp, timestamp_ms, self.log.high_watermark)
 
     def latest_offset(self) -> int:
         """ListOffsets(latest): the high watermark. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
         self._check_open()
+        self.check_restored()
         return self.replica.leader.latest_offset(-1, self._driver.now())
 
     # -- changes of the log -------------------------------------------------------------------------------
@@ -343,10 +351,20 @@ class Partition:
         if self._closed is not None:
             raise LogClosed(self._closed)
 
-    def _check_epoch(self, leader_epoch: int) -> None:
+    def check_restored(self) -> None:
+        """M11: raise `PartitionOffline` while the topic's restore is incomplete."""
+        if self.config.restoring:
+            raise PartitionOffline(
+                f"the restore of topic {self.topic} is incomplete; if `flyq admin backup restore` is no longer "
+                "running, run it again"
+            )
+
+    def _check_epoch(self, leader_epoch: int, restore: bool = False) -> None:
         """C1: the client's epoch against the own one."""
         if self._closed is not None:
             raise LogClosed(self._closed)
+        if self.replica.store.log.config.restoring and not restore:
+            self.check_restored()
         own = self.replica.state.leader_epoch
         if leader_epoch >= 0 and leader_epoch != own:
             details: dict[str, Any] = {"leader_epoch": own, "leader": self.replica.state.leader}

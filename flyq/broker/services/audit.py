@@ -47,6 +47,11 @@ REASSIGNMENTS = AuditPolicy(
         for ref in message.partitions
     ]
 )
+RESTORE = AuditPolicy(
+    lambda message, image: [
+        f"{message.topic.name} from backup {message.backup_id} ({'begin' if message.complete is None else 'complete'})"
+    ]
+)
 RECOVERY = AuditPolicy(
     lambda message, image: [
         f"{_partition(message, image)} from broker {message.broker_id}: {message.reason or 'no reason given'}"

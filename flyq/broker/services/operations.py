@@ -7,7 +7,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from flyq.broker.services import audit, groups, quotas
-from flyq.broker.services.admin import cluster, compaction, indexes, logs, partitions, topics
+from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, partitions, restore, topics
 from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.brokers import AlterBrokerHandler
 from flyq.broker.services.admin.cluster_controller import ClusterController
@@ -24,6 +24,7 @@ from flyq.broker.services.lookup import LookupHandler
 from flyq.broker.services.metadata import DescribeTopicsHandler, MetadataHandler
 from flyq.broker.services.produce import ProduceHandler
 from flyq.broker.services.producer_ids import InitProducerIdHandler
+from flyq.model.messages import backup as bk
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
@@ -230,6 +231,27 @@ _DECLARED = (
     ServiceOperation(
         "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse, lambda d: d.describe_history,
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+    ),
+    # Backups
+    ServiceOperation(
+        "export_metadata", bk.ExportMetadataRequest, bk.ExportMetadataResponse,
+        lambda d: export.ExportMetadataHandler(d.cluster),
+        acl.SUPERUSER, quotas.RATES, audit.NAME_ONLY,
+    ),
+    ServiceOperation(
+        "export_records", bk.ExportRecordsRequest, bk.ExportRecordsResponse,
+        lambda d: export.ExportRecordsHandler(d.logs),
+        acl.EXPORT_RECORDS, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse,
+        lambda d: restore.RestoreTopicHandler(d.cluster, d.logs),
+        acl.SUPERUSER, quotas.RATES, audit.RESTORE,
+    ),
+    ServiceOperation(
+        "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse,
+        lambda d: restore.RestoreRecordsHandler(d.logs),
+        acl.SUPERUSER, quotas.RATES, audit.DENIALS_ONLY,
     ),
     # Consumer groups
     ServiceOperation(

@@ -17,6 +17,7 @@ NOUNS = {
     "groups": ("flyq.cli.admin.groups.command:groups", "Manage consumer groups and their offsets."),
     "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
+    "backup": ("flyq.cli.admin.backup:backup", "Create, verify and restore backups."),
     "audit": ("flyq.cli.admin.audit:audit", "List and verify the audit log."),
     "users": ("flyq.cli.admin.users:users", "Manage users."),
     "certificates": ("flyq.cli.admin.certificates:certificates", "Issue and renew TLS certificates."),

@@ -25,8 +25,10 @@ from flyq.model.errors import (
     TopicExists,
     UnknownTopicId,
 )
+from flyq.model.feature_levels import RESTORE_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_topic_name, is_internal
+from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Decision:
@@ -47,13 +49,20 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
             f"the replication factor must be from 1 to {brokers} (the number of brokers), not "
             f"{command.replication_factor}"
         )
-    configs = MappingProxyType(checked_configs(command.configs))
+    configs = MappingProxyType(_initial_configs(image, command))
     empty = TopicState(name, index, configs, (), command.time_ms)
     ring = image.assignable
     replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
     offsets = topic_created(image, index, topic)
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
+
+
+def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, str]:
+    configs = dict(command.configs)
+    allowed = (RESTORED_FROM, RESTORE_INCOMPLETE) if image.feature_level >= RESTORE_LEVEL else ()
+    markers = {key: configs.pop(key) for key in allowed if key in configs}
+    return dict(sorted((checked_configs(configs) | markers).items()))
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:

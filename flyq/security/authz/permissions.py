@@ -146,6 +146,12 @@ def _changed_token(change: s.TokenChange) -> Iterable[Need]:
     return ((Operation.ALTER, ResourceKind.USER, change.user),)
 
 
+SUPERUSER = Permission(
+    lambda _: ((Operation.ALTER, ResourceKind.CLUSTER, CLUSTER), (Operation.ALL, ResourceKind.ALL, "*"))
+)
+EXPORT_RECORDS = Permission(
+    lambda message: ((Operation.READ, ResourceKind.TOPIC, message.topic_id), (Operation.ALL, ResourceKind.ALL, "*"))
+)
 FILTERED_BY_HANDLER = Permission()
 """For listings whose handler omits what `RequestAuthorizer.can_describe` denies."""
 WRITE_ANY_TOPIC = Permission(somewhere=(Operation.WRITE, ResourceKind.TOPIC))

@@ -42,7 +42,7 @@ from flyq.model.messages.core import (
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.model.registry import Registry
 from flyq.model.request import Reply, ServiceRequest
-from flyq.model.topic_config import strategies_of_partitions
+from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM, strategies_of_partitions
 from flyq.security.validation.validators import check_validator_names
 from flyq.storage.compaction.strategy import COMPACTION_STRATEGIES
 from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
@@ -175,7 +175,9 @@ class TopicController:
         self._proposer = Proposer(context)
         self._serving = ServingWait(context.broker_id, partitions, context.image, context.peer_calls)
 
-    async def create(self, wanted: NewTopic, deadline: float, *, dry_run: bool = False) -> Change:
+    async def create(
+        self, wanted: NewTopic, deadline: float, *, dry_run: bool = False, markers: Mapping[str, str] | None = None
+    ) -> Change:
         """Make a topic; returns when all its partitions can be written, wherever they are led (M7)."""
         image = self._context.image()
         check_topic_name(wanted.name)
@@ -185,7 +187,7 @@ class TopicController:
             name=wanted.name,
             partitions=wanted.partitions,
             replication_factor=wanted.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.brokers)),
-            configs=configs,
+            configs={**configs, **(markers or {})},
             time_ms=self._context.wall_ms(),
         )
         if dry_run:
@@ -209,6 +211,8 @@ class TopicController:
         """Change configuration and partition count. Everything is tried first; only then is anything proposed, the
         partitions before the configuration, which can then fail only if the topic is deleted meanwhile."""
         topic = await self._changeable(wanted.name, deadline)
+        if RESTORED_FROM in wanted.remove_configs or RESTORE_INCOMPLETE in wanted.remove_configs:
+            raise InvalidConfig("restore markers cannot be removed; complete the restore or delete the topic")
         count = wanted.partitions or len(topic.partitions)
         configs = normalize_config(wanted.set_configs)
         check_strategies(configs, count)

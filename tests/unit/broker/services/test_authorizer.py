@@ -17,6 +17,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
+from flyq.model.messages import backup as bk
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
@@ -59,6 +60,7 @@ READ, WRITE, SEE = (
 )
 ALTER = (OP.ALTER, KIND.TOPIC, "orders")
 READ_GROUP, SEE_GROUP = (OP.READ, KIND.GROUP, "shop"), (OP.DESCRIBE, KIND.GROUP, "shop")
+EVERYTHING = (OP.ALL, KIND.ALL, "*")
 ALTER_GROUP = (OP.ALTER, KIND.GROUP, "shop")
 COMMIT = o.OffsetCommitRequest(b"shop", b"m", 1, 1, [o.OffsetCommitPartition(ORDERS, 0, 5)])
 
@@ -92,6 +94,10 @@ CASES: dict[Api, Case] = {
     apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),
     apis.DESCRIBE_RAFT: Case(c.DescribeRaftRequest(), on_cluster(OP.DESCRIBE)),
     apis.TRANSFER_RAFT: Case(c.TransferRaftRequest(), on_cluster(OP.CLUSTER_ACTION)),
+    apis.EXPORT_METADATA: Case(bk.ExportMetadataRequest(), (EVERYTHING,)),
+    apis.EXPORT_RECORDS: Case(bk.ExportRecordsRequest(ORDERS, 0), (EVERYTHING,)),
+    apis.RESTORE_TOPIC: Case(bk.RestoreTopicRequest(m.NewTopic("orders"), "0" * 16), (EVERYTHING,)),
+    apis.RESTORE_RECORDS: Case(bk.RestoreRecordsRequest(ORDERS, 0), (EVERYTHING,)),
     apis.ALTER_BROKER: Case(c.AlterBrokerRequest(4, "add"), on_cluster(OP.CLUSTER_ACTION)),
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
     apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
@@ -202,6 +208,7 @@ def test_rules_can_be_made_about_what_is_asked_for_and_nothing_else() -> None:
     for case in CASES.values():
         for operation, kind, _ in case.rules:
             asked.setdefault(kind, set()).add(operation)
+    assert asked.pop(KIND.ALL) == {OP.ALL}
     assert {kind: operations | {OP.ALL} for kind, operations in asked.items()} == {
         kind: set(operations) for kind, operations in ACL_OPERATIONS.items() if kind is not KIND.ALL
     }

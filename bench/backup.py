@@ -1,0 +1,106 @@
+"""Backup and restore: `python -m bench.backup --size 1GiB`. Needs three times that much disk space.
+
+Runs the real commands against one local broker, and reports their rate against a flushed file copy, their CPU cost and
+peak memory. Rates are given with and without the fixed cost of a run, which is measured on an empty cluster.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.flyq_cluster import FlyqCluster
+from bench.moves import copy_seconds, fill
+from bench.process import memory_mib
+from flyq.client.api import connect
+from flyq.model.limits import MIB
+from flyq.model.units import parse_size
+
+# ru_maxrss would include the memory of the parent process.
+_COMMAND = """
+import atexit, runpy, time
+peak = lambda: open("/proc/self/status").read().split("VmHWM:")[1].split()[0]
+atexit.register(lambda: print(time.process_time(), peak(), flush=True))
+runpy.run_module("flyq", run_name="__main__")
+"""
+
+
+class Usage(NamedTuple):
+    seconds: float
+    command_cpu: float
+    broker_cpu: float
+    command_mib: float
+    broker_mib: float
+
+
+async def command(cluster: FlyqCluster, *arguments: str) -> Usage:
+    await asyncio.to_thread(os.sync)
+    before, began = cluster.cpu_seconds()[1], time.perf_counter()
+    process = await asyncio.create_subprocess_exec(
+        sys.executable,
+        "-c",
+        _COMMAND,
+        "admin",
+        "backup",
+        *arguments,
+        "-b",
+        cluster.address,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    output, _ = await process.communicate()
+    seconds = time.perf_counter() - began
+    if process.returncode:
+        raise SystemExit(process.returncode)
+    cpu, peak_kib = map(float, output.split()[-2:])
+    return Usage(seconds, cpu, cluster.cpu_seconds()[1] - before, peak_kib / 1024, memory_mib(cluster.pids[0], "VmHWM"))
+
+
+def report(name: str, usage: Usage, fixed: Usage, mib: float, copied: float) -> None:
+    net = max(usage.seconds - fixed.seconds, 1e-3)
+    print(f"{name}: {mib / usage.seconds:.0f} MiB/s, ratio {copied / usage.seconds:.2f} (target 0.5)")
+    print(f"  without the fixed {fixed.seconds:.2f} s: {mib / net:.0f} MiB/s, ratio {copied / net:.2f}")
+    client, broker = (usage.command_cpu - fixed.command_cpu) * 1000 / mib, usage.broker_cpu * 1000 / mib
+    print(f"  CPU per MiB: command {client:.2f} ms, broker {broker:.2f} ms")
+    print(f"  peak memory: command {usage.command_mib:.0f} MiB, broker {usage.broker_mib:.0f} MiB")
+
+
+async def run(directory: Path, options: argparse.Namespace) -> None:
+    source, target = (FlyqCluster(directory / name, 1, False) for name in ("source", "target"))
+    backup = str(directory / "backup")
+    try:
+        for cluster in source, target:
+            await cluster.launch()
+            await cluster.serving()
+        await command(source, "create", backup)
+        fixed = await command(source, "create", backup)
+        async with connect(source.address, client_id="bench") as client:
+            await fill(client, "backup", options.size, options.partitions)
+        segments = sorted(source.folder.glob("1/**/backup-*/*.log"))
+        mib = sum(segment.stat().st_size for segment in segments) / MIB
+        copied = await asyncio.to_thread(copy_seconds, segments, directory)
+        print(f"copy: {mib / copied:.0f} MiB/s for {mib:.0f} MiB")
+        report("backup", await command(source, "create", backup), fixed, mib, copied)
+        report("verify and restore", await command(target, "restore", backup, "backup", "--yes"), fixed, mib, copied)
+    finally:
+        await source.kill()
+        await target.kill()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--size", type=parse_size, default="1GiB", help="size of the topic")
+    parser.add_argument("--partitions", type=int, default=4)
+    parser.add_argument("--folder", help="where to put the data")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder) as directory:
+        asyncio.run(run(Path(directory), options))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,143 @@
+"""Exports metadata and stored batches for a backup."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+import msgspec
+
+from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.partition_errors import explained
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.image.group_image import GroupState
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.model.errors import FlyqError, InvalidRequest, LogTruncated, NotReady, OffsetOutOfRange
+from flyq.model.ids import START_MEMBER, PartitionId
+from flyq.model.limits import MAX_FETCH_BYTES, MAX_OFFSETS_PARTITION_BYTES, MAX_PAYLOAD
+from flyq.model.messages import backup as b
+from flyq.model.messages import security as s
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import USER_PREFIX, Token, User
+from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
+
+
+class ExportMetadataHandler:
+    """Reads after a barrier, so the response includes every acknowledged change."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._proposer = Proposer(context)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        message = cast(b.ExportMetadataRequest, request.message)
+        await self._proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
+        image = self._context.image()
+        data, next_page = await asyncio.to_thread(self._page, image, message.page)
+        if len(data) > MAX_PAYLOAD:
+            raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
+        return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
+
+    def _page(self, image: MetadataImage, page: int) -> tuple[bytes, int]:
+        """A page is named after its first offsets partition."""
+        metadata = b.ClusterMetadata(image.cluster_id) if page else self._without_groups(image)
+        size = 0
+        for partition in image.groups.partitions[page:] if image.groups else ():
+            if size and size + partition.size > MAX_OFFSETS_PARTITION_BYTES:
+                return msgspec.json.encode(metadata), partition.number
+            size += partition.size
+            metadata.groups += [_group(*item) for item in partition.groups.items()]
+        return msgspec.json.encode(metadata), 0
+
+    def _without_groups(self, image: MetadataImage) -> b.ClusterMetadata:
+        security = image.security
+        return b.ClusterMetadata(
+            image.cluster_id,
+            brokers=len(image.assignable),
+            broker_configs=self._context.topic_defaults,
+            configs=dict(image.configs),
+            topics=[_topic(image.topics_by_name[name]) for name in image.topics],
+            acls_enforced=security.enabled,
+            users=[_user(user) for user in security.users.values()],
+            tokens=[_token(token) for token in security.tokens.values()],
+            acls=[s.AclInfo(*msgspec.structs.astuple(acl)) for acl in security.acls],
+            quotas=[s.QuotaInfo(quota.subject, dict(quota.limits)) for quota in security.quotas.values()],
+        )
+
+
+def _topic(topic: TopicState) -> b.ExportedTopic:
+    configs = dict(topic.configs)
+    backup_id, incomplete = configs.pop(RESTORED_FROM, ""), bool(configs.pop(RESTORE_INCOMPLETE, ""))
+    return b.ExportedTopic(
+        topic.name,
+        topic.topic_id,
+        topic.created_ms,
+        len(topic.partitions),
+        topic.replication_factor,
+        configs,
+        backup_id,
+        incomplete,
+    )
+
+
+def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
+    offsets = [
+        b.ExportedOffset(*key, entry.offset, entry.metadata, entry.member == START_MEMBER)
+        for key, entry in group.offsets.items()
+    ]
+    return b.ExportedGroup(name, len(group.members), dict(group.configs), offsets)
+
+
+def _user(user: User) -> s.UserChange:
+    scram = None if user.scram is None else s.Scram(*msgspec.structs.astuple(user.scram))
+    return s.UserChange(s.Change.CREATE, user.name, scram)
+
+
+def _token(token: Token) -> s.TokenChange:
+    user = token.principal.removeprefix(USER_PREFIX)
+    return s.TokenChange(
+        s.Change.CREATE, user, token.token_id, token.hash, list(token.scopes), token.expires_ms, token.note
+    )
+
+
+class ExportRecordsHandler:
+    """Like a fetch, but also reports what compaction may have removed."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        message = cast(b.ExportRecordsRequest, request.message)
+        partition_id = PartitionId(message.topic_id, message.partition)
+        try:
+            return await self._read(partition_id, message)
+        except OffsetOutOfRange:
+            raise NotReady("the log start offset advanced during the read; retry") from None
+        except FlyqError as error:
+            raise explained(self._context, partition_id, error) from None
+
+    async def _read(self, partition_id: PartitionId, message: b.ExportRecordsRequest) -> Reply:
+        partition = self._context.partitions.get(partition_id)
+        committed = partition.latest_offset()  # raises unless this leader's log is authoritative
+        log = partition.log
+        start, end, horizon = log.log_start_offset, log.log_end_offset, log.tombstone_horizon
+        offset = max(message.offset, start)
+        if offset > end:
+            raise LogTruncated(f"the log ends at offset {end}, before {offset}")
+        if committed <= offset < end:
+            raise NotReady(f"offsets {offset} to {end - 1} are not committed yet; check the in-sync replicas")
+        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
+        read = partition.read(offset, max_bytes, message.leader_epoch, message.last_epoch)
+        data = (await read if isinstance(read, asyncio.Future) else read).data
+        if log.tombstone_horizon != horizon:
+            raise NotReady("the log was compacted during the read; retry")
+        segments = log.segments
+        response = b.ExportRecordsResponse(
+            log_start_offset=start,
+            log_end_offset=log.log_end_offset,
+            log_size=sum(segment.size for segment in segments),
+            tombstone_horizon=horizon,
+        )
+        if log.config.compacts or log.compacted_to:
+            response.compactable_to = min(segments[-1].base_offset, log.high_watermark)
+        return Reply(response, (data,) if len(data) else ())

@@ -1,0 +1,113 @@
+"""Restores topics from a backup (M11)."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+from flyq.broker.services.admin.topics import TopicController
+from flyq.broker.services.context import Batches, ClusterContext, LogContext
+from flyq.broker.services.partition_errors import explained
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import AlterTopicConfigs, SetFeatureLevel
+from flyq.model.errors import FlyqError, InvalidBatch, InvalidRequest, NotReady, RequestTimedOut
+from flyq.model.feature_levels import RESTORE_LEVEL
+from flyq.model.ids import PartitionId
+from flyq.model.messages import backup as b
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
+from flyq.records.header import NO_PRODUCER, check_batch, parse_header, stamp_producer
+from flyq.replica.partition import Partition
+
+
+class RestoreTopicHandler:
+    """Creates and completes restored topics. Both steps can be repeated."""
+
+    def __init__(self, cluster: ClusterContext, logs: LogContext) -> None:
+        self._context = cluster
+        self._proposer = Proposer(cluster)
+        self._topics = TopicController(cluster, logs.partitions)
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        message = cast(b.RestoreTopicRequest, request.message)
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        await self._proposer.refresh(deadline)
+        if message.complete is None:
+            return Reply(b.RestoreTopicResponse(await self._create(message, deadline)))
+        command = AlterTopicConfigs(
+            message.complete, remove=[RESTORE_INCOMPLETE], expected={RESTORED_FROM: message.backup_id}
+        )
+        topic = self._context.image().topic_by_id(message.complete)
+        if not message.validate_only and (topic is None or RESTORE_INCOMPLETE in topic.configs):
+            await self._proposer.propose(command, deadline=deadline)
+        return Reply(b.RestoreTopicResponse(message.complete))
+
+    async def _create(self, message: b.RestoreTopicRequest, deadline: float) -> int:
+        image = self._context.image()
+        existing = image.topic(message.topic.name)
+        if existing is not None and existing.configs.get(RESTORED_FROM) == message.backup_id:
+            return existing.topic_id
+        self._proposer.try_out(SetFeatureLevel(max(RESTORE_LEVEL, image.feature_level)))
+        if message.validate_only:
+            return (await self._topics.create(message.topic, deadline, dry_run=True)).topic_id
+        await self._proposer.raise_level(RESTORE_LEVEL, deadline)
+        markers = {RESTORED_FROM: message.backup_id, RESTORE_INCOMPLETE: "true"}
+        return (await self._topics.create(message.topic, deadline, markers=markers)).topic_id
+
+
+class RestoreRecordsHandler:
+    """Appends only at the log end, so a repeated or concurrent request never duplicates records."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._in_flight: dict[PartitionId, asyncio.Future[Any]] = {}
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        message = cast(b.RestoreRecordsRequest, request.message)
+        partition_id = PartitionId(message.topic_id, message.partition)
+        batches = await asyncio.get_running_loop().run_in_executor(self._context.workers, _prepare, request.payload)
+        try:
+            async with asyncio.timeout(message.timeout_ms / 1000):
+                end = await self._append(partition_id, message, request.payload, batches)
+        except TimeoutError:
+            raise RequestTimedOut("the restored records were not replicated in time") from None
+        except FlyqError as error:
+            raise explained(self._context, partition_id, error) from None
+        return Reply(b.RestoreRecordsResponse(next_offset=end))
+
+    async def _append(
+        self, partition_id: PartitionId, message: b.RestoreRecordsRequest, data: memoryview, batches: Batches
+    ) -> int:
+        partition = self._context.partitions.get(partition_id)
+        if not isinstance(partition, Partition) or not partition.config.restoring:
+            raise InvalidRequest(f"topic {partition.topic} is not being restored")
+        end = partition.log_end_offset
+        # An append can wait in the leader's queue, where the log end does not count it yet.
+        if partition_id in self._in_flight or partition.high_watermark < end:
+            raise NotReady("earlier restored records are not committed yet; check the in-sync replicas")
+        if batches and batches[0][1].base_offset == end:
+            outcome = partition.produce(data, batches, -1, message.leader_epoch, restore=True)
+            if isinstance(outcome, asyncio.Future):
+                self._in_flight[partition_id] = outcome
+                outcome.add_done_callback(lambda _: self._in_flight.pop(partition_id))
+                await asyncio.shield(outcome)
+            end = batches[-1][1].next_offset
+        if 0 < message.log_start_offset <= end:
+            await partition.delete_records(message.log_start_offset)
+        return end
+
+
+def _prepare(data: memoryview) -> Batches:
+    """Verify the batches and clear their producer ids, which this cluster will assign to other producers."""
+    batches: Batches = []
+    at = 0
+    while at < len(data):
+        header = check_batch(data, at, len(data) - at)
+        if batches and header.base_offset != batches[-1][1].next_offset:
+            raise InvalidBatch(f"the batch at offset {header.base_offset} does not follow the previous one")
+        if header.producer_id != NO_PRODUCER:
+            stamp_producer(data[at : at + header.size], NO_PRODUCER, -1, -1)
+            header = parse_header(data, at)
+        batches.append((at, header))
+        at += header.size
+    return batches

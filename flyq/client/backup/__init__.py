@@ -1,0 +1,1 @@
+"""Backup and restore, as used by `flyq admin backup`."""

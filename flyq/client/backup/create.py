@@ -1,0 +1,90 @@
+"""Creates or updates a backup. Metadata is read before records, so group offsets never get ahead of the data."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
+
+from flyq.client.backup.directory import MANIFEST, BackupDirectory
+from flyq.client.backup.manifest import Manifest, PartitionBackup, encode_manifest
+from flyq.client.backup.partition_copy import PartitionCopy
+from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
+from flyq.model.errors import ForeignFolder, UnknownPartition, UnknownTopic
+from flyq.model.messages.backup import ExportedTopic
+
+
+class BackupRun:
+    """One run on a directory that is open for writing. `advance` receives the size of each copied chunk."""
+
+    def __init__(
+        self, remote: Remote, directory: BackupDirectory, advance: Callable[[int], None], *, full: bool = False
+    ) -> None:
+        self._remote = remote
+        self._directory = directory
+        self._advance = advance
+        self._full = full
+        self.previous = directory.read_manifest() if MANIFEST in directory.names() else None
+        self._known = {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
+        self._copied: dict[tuple[str, int], PartitionBackup] = {}
+        self._skipped: dict[str, str] = {}
+        self._losses: list[str] = []
+        self.warnings: list[str] = []
+
+    async def run(self, now_ms: int) -> Manifest:
+        """Raises `FlyqError` or `OSError`, and leaves the previous backup valid then."""
+        metadata = await self._remote.metadata()
+        if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
+            raise ForeignFolder(
+                f"{self._directory.path} holds a backup of cluster {self.previous.metadata.cluster_id}, not "
+                f"{metadata.cluster_id}; use another directory"
+            )
+        self._skipped = {topic.name: "its restore is incomplete" for topic in metadata.topics if topic.incomplete}
+        self._directory.remove_unused()
+        try:
+            with ThreadPoolExecutor(CONCURRENCY) as workers:
+                partitions = ((topic, number) for topic in metadata.topics for number in range(topic.partitions))
+                await for_each(partitions, lambda item: self._copy(*item, workers))
+            metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]
+            copied = {t.name: [self._copied[t.name, number] for number in range(t.partitions)] for t in metadata.topics}
+            manifest = Manifest(secrets.token_hex(8), now_ms, metadata, copied)
+            self._commit(manifest)
+        finally:
+            self._directory.remove_unused()
+        return manifest
+
+    async def _copy(self, topic: ExportedTopic, number: int, workers: Executor) -> None:
+        if topic.name in self._skipped:
+            return
+        earlier = self.previous.partitions[topic.name] if self.previous and _identity(topic) in self._known else []
+        previous = earlier[number] if number < len(earlier) else None
+        copy = PartitionCopy(self._remote, self._directory, workers, topic, number)
+        try:
+            reuse = previous is not None and not self._full and self._has_files(previous)
+            if previous is not None and not reuse:
+                await copy.check_truncation(previous)
+            self._copied[topic.name, number] = await copy.run(previous if reuse else None, self._advance)
+        except (UnknownTopic, UnknownPartition):
+            self._skipped[topic.name] = "it was deleted during the backup"
+        if copy.truncated:
+            self._losses.append(f"partition {topic.name}-{number} was truncated")
+
+    def _has_files(self, partition: PartitionBackup) -> bool:
+        problem = next(filter(None, map(self._directory.size_problem, partition.files)), "")
+        if problem:
+            self.warnings.append(f"{problem}; the partition was copied again")
+        return not problem
+
+    def _commit(self, manifest: Manifest) -> None:
+        self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
+        deleted = self._known - set(map(_identity, manifest.metadata.topics))
+        losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
+        if losses and self.previous is not None:  # it may be the only remaining copy
+            name = self._directory.keep(self.previous)
+            losses = [f"{loss}; the previous backup is kept as {name}" for loss in losses]
+        self.warnings += losses
+        self._directory.replace(MANIFEST, encode_manifest(manifest))
+
+
+def _identity(topic: ExportedTopic) -> tuple[str, int, int]:
+    return topic.name, topic.topic_id, topic.created_ms

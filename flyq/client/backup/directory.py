@@ -1,0 +1,142 @@
+"""Reads, verifies and cleans a backup directory. Everything here blocks."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.client.backup.manifest import DATA_FILE, DataFile, Manifest, decode_manifest, encode_manifest
+from flyq.host.filesystem import NO_ROOM
+from flyq.host.private_directory import PrivateDirectory
+from flyq.model.errors import CorruptState, DataFolderLocked, ForeignFolder, StorageFailed, StorageFull, UsageError
+from flyq.model.limits import GIB, MAX_BATCH_BYTES, MIB
+from flyq.records.batch_scan import MAX_OFFSET, scan_run
+from flyq.records.header import HEADER_SIZE, claimed_size, parse_header
+
+MANIFEST = "manifest"
+CHUNK_BYTES = 4 * MIB
+_LOCK = "backup.lock"
+_KEPT_MANIFEST = re.compile(r"manifest-[0-9a-f]{16}")
+_MAX_MANIFEST_BYTES = GIB
+
+
+class Chunk(NamedTuple):
+    """Whole, consecutive batches."""
+
+    data: memoryview
+    next_offset: int
+    last_epoch: int
+
+
+def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, check_crc: bool = False) -> Chunk:
+    """Return the valid batches at the start of `data` that continue from `offset` and end by `below`."""
+    at, last_epoch = 0, -1
+    while len(data) - at >= HEADER_SIZE:
+        epoch = parse_header(data, at).leader_epoch
+        size, offset = scan_run(data[at:], offset, below, epoch, check_crc)
+        if not size:
+            break
+        at, last_epoch = at + size, epoch
+    return Chunk(data[:at], offset, last_epoch)
+
+
+class BackupDirectory(PrivateDirectory):
+    """Data files never change. A backup takes effect when its manifest replaces the previous one."""
+
+    @contextlib.contextmanager
+    def opened(self, *, write: bool = False) -> Iterator[None]:
+        """Lock the directory, and convert any `OSError` in the block to a `FlyqError`."""
+        try:
+            if write:
+                self.create()
+                names = {name for name in self.names() if name != "lost+found" and not name.startswith(".")}
+                if names and not names & {_LOCK, MANIFEST}:
+                    raise ForeignFolder(f"{self.path} is not empty and is not a backup; use a new directory")
+            with self.lock(_LOCK, exclusive=write):
+                yield
+        except BlockingIOError:
+            raise DataFolderLocked(f"{self.path} is in use by another backup command") from None
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            kind = StorageFull if error.errno in NO_ROOM else StorageFailed
+            raise kind(f"{error.filename or self.path}: {error.strerror}") from None
+
+    def read_manifest(self, name: str = MANIFEST) -> Manifest:
+        """Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
+        if name != MANIFEST and not _KEPT_MANIFEST.fullmatch(name):
+            raise UsageError(f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.kept()])}")
+        path = self.path_of(name)
+        try:
+            size = self.size(name)
+        except FileNotFoundError:
+            raise CorruptState(f"{path} is missing: this is not a backup, or it was never completed") from None
+        if size > _MAX_MANIFEST_BYTES:
+            raise CorruptState(f"{path} is too large to be a backup manifest")
+        return decode_manifest(bytes(self.read(name, size)), path)
+
+    def keep(self, manifest: Manifest) -> str:
+        """Preserve a backup that is about to be replaced, and return the name of its manifest."""
+        name = f"{MANIFEST}-{manifest.backup_id}"
+        self.replace(name, encode_manifest(manifest))
+        return name
+
+    def kept(self) -> list[str]:
+        return list(filter(_KEPT_MANIFEST.fullmatch, self.names()))
+
+    def remove_unused(self) -> None:
+        """Delete the data files that no manifest lists."""
+        self.sync()  # a killed run may not have made its manifest durable
+        names = self.names()
+        manifests = {MANIFEST, *self.kept()}.intersection(names)
+        used = {file.name for name in manifests for file in self.read_manifest(name).files()}
+        for name in names:
+            if name not in used and re.match(DATA_FILE, name):
+                self.remove(name)
+
+    def size_problem(self, file: DataFile) -> str:
+        """Return why a file is evidently unusable, or an empty string."""
+        path = self.path_of(file.name)
+        try:
+            size = self.size(file.name)
+        except FileNotFoundError:
+            return f"{path} is missing"
+        return "" if size == file.size else f"{path} is damaged: it has {size} bytes instead of {file.size}"
+
+    def chunks(self, file: DataFile, chunk_bytes: int = CHUNK_BYTES) -> Iterator[Chunk]:
+        """Read a file, checking its offsets but no checksums. Raises `CorruptState`."""
+        at, offset = 0, file.base_offset
+        while at < file.size or offset != file.next_offset:
+            data = self.read(file.name, min(chunk_bytes, max(file.size - at, 0)), at)
+            if len(data) >= HEADER_SIZE and len(data) < (size := claimed_size(data, 0)) <= MAX_BATCH_BYTES:
+                data = self.read(file.name, size, at)
+            chunk = leading_batches(memoryview(data), offset)
+            if not chunk.data:
+                raise CorruptState(f"{self.path_of(file.name)} is damaged: no valid batch at byte {at}")
+            at, offset = at + len(chunk.data), chunk.next_offset
+            yield chunk
+
+    def problems(self, files: Iterable[DataFile], advance: Callable[[int], None]) -> dict[str, str]:
+        """Verify files completely, and return a message for the name of each bad one."""
+        found = {}
+        for file in files:
+            try:
+                problem = self.size_problem(file) or self._checksum_problem(file)
+            except CorruptState as error:
+                problem = error.message
+            except OSError as error:
+                problem = f"{self.path_of(file.name)}: {error.strerror}"
+            if problem:
+                found[file.name] = problem
+            advance(file.size)
+        return found
+
+    def _checksum_problem(self, file: DataFile) -> str:
+        crc = 0
+        for chunk in self.chunks(file):
+            crc = crc32c(chunk.data, crc)
+        return "" if crc == file.crc32c else f"{self.path_of(file.name)} is damaged: checksum mismatch"

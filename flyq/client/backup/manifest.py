@@ -1,0 +1,95 @@
+"""The manifest of a backup: the cluster's metadata and the files that hold each partition. No I/O."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Annotated
+
+import msgspec
+
+from flyq.model.errors import CorruptState, UnsupportedVersion
+from flyq.model.messages.backup import BackupId, ClusterMetadata
+from flyq.model.messages.core import NO_EPOCH, Epoch, Id
+
+VERSION = 1
+DATA_FILE = r"^[0-9]+-[0-9]+-[0-9]+-[0-9a-f]{16}\.batches\Z"
+_HEADER = re.compile(rb"flyq-backup ([0-9]{1,9}) ([0-9a-f]{64})\n")
+
+
+class DataFile(msgspec.Struct):
+    """Consecutive batches. `timestamp` is the first batch's largest, and `last_epoch` the last batch's leader epoch."""
+
+    name: Annotated[str, msgspec.Meta(pattern=DATA_FILE)]
+    base_offset: Id
+    next_offset: Id
+    timestamp: int
+    last_epoch: Epoch = NO_EPOCH
+    size: Id = 0
+    crc32c: int = 0
+
+
+class PartitionBackup(msgspec.Struct):
+    """The first file may begin before `start_offset`. An empty partition has no files."""
+
+    start_offset: Id
+    files: list[DataFile]
+
+    @property
+    def end_offset(self) -> int:
+        return self.files[-1].next_offset if self.files else self.start_offset
+
+    @property
+    def size(self) -> int:
+        return sum(file.size for file in self.files)
+
+
+class Manifest(msgspec.Struct):
+    """`partitions` is keyed by topic name. `created_ms` is when the backup began."""
+
+    backup_id: BackupId
+    created_ms: Annotated[int, msgspec.Meta(ge=0, lt=2**47)]
+    metadata: ClusterMetadata
+    partitions: dict[str, list[PartitionBackup]]
+
+    def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
+        for topic in self.partitions if topics is None else topics:
+            for partition in self.partitions[topic]:
+                yield from partition.files
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    body = msgspec.json.encode(manifest) + b"\n"
+    return f"flyq-backup {VERSION} {hashlib.sha256(body).hexdigest()}\n".encode() + body
+
+
+def decode_manifest(data: bytes, path: str) -> Manifest:
+    """Raises `CorruptState` or `UnsupportedVersion`, naming `path`."""
+    header = _HEADER.match(data)
+    if header is None:
+        raise CorruptState(f"{path} is damaged or is not a backup manifest")
+    if int(header[1]) != VERSION:
+        raise UnsupportedVersion(f"{path} has format {int(header[1])}, but this version of FlyQ reads format {VERSION}")
+    body = data[header.end() :]
+    if hashlib.sha256(body).hexdigest().encode() != header[2]:
+        raise CorruptState(f"{path} is damaged: checksum mismatch")
+    try:
+        manifest = msgspec.json.decode(body, type=Manifest)
+        _check_consistency(manifest)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise CorruptState(f"{path} is invalid: {error}") from None
+    return manifest
+
+
+def _check_consistency(manifest: Manifest) -> None:
+    expected = sorted((topic.name, topic.partitions) for topic in manifest.metadata.topics)
+    if expected != sorted((name, len(partitions)) for name, partitions in manifest.partitions.items()):
+        raise ValueError("its topics and partitions do not match")
+    for name, partitions in manifest.partitions.items():
+        for number, partition in enumerate(partitions):
+            files = partition.files
+            covers_start = not files or files[0].base_offset <= partition.start_offset < files[0].next_offset
+            if not covers_start or any(a.next_offset != b.base_offset for a, b in pairwise(files)):
+                raise ValueError(f"the files of {name}-{number} do not cover its offsets")

@@ -1,0 +1,136 @@
+"""Brings the backup of one partition up to date while retention, compaction and leader changes continue."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, leading_batches
+from flyq.client.backup.manifest import DataFile, PartitionBackup
+from flyq.client.backup.remote import Remote
+from flyq.host.filesystem import File
+from flyq.host.private_directory import append_all
+from flyq.model.errors import CorruptBatch, LogTruncated, NotAvailable
+from flyq.model.limits import MIB
+from flyq.model.messages.backup import ExportedTopic, ExportRecordsRequest, ExportRecordsResponse
+from flyq.model.messages.core import NO_EPOCH
+from flyq.protocol import apis
+from flyq.records.batch_scan import MAX_OFFSET
+from flyq.records.builder import clip_hole
+from flyq.records.header import parse_header
+
+FILE_BYTES = 64 * MIB
+_ATTEMPTS = 5
+
+
+class PartitionCopy:
+    """A worker thread writes each chunk while the next one is requested."""
+
+    def __init__(
+        self, remote: Remote, directory: BackupDirectory, workers: Executor, topic: ExportedTopic, partition: int
+    ) -> None:
+        self._remote = remote
+        self._directory = directory
+        self._workers = workers
+        self._topic = topic
+        self._partition = partition
+        self._file: File | None = None
+        self._writing: Future[None] | None = None
+        self.truncated = False
+        """Whether the cluster has lost records that were already copied."""
+
+    async def run(self, previous: PartitionBackup | None, advance: Callable[[int], None]) -> PartitionBackup:
+        """Continue from `previous` if possible, and otherwise copy the whole partition."""
+        for _ in range(_ATTEMPTS):
+            backup = (
+                PartitionBackup(previous.start_offset, list(previous.files)) if previous else PartitionBackup(0, [])
+            )
+            try:
+                complete = await self._extend(backup, advance)
+            except LogTruncated:
+                complete, self.truncated = False, True
+            await self._close_file()
+            if complete:
+                return backup
+            previous = None
+        raise NotAvailable(
+            f"{self._topic.name}-{self._partition}: tombstones expired during each of {_ATTEMPTS} attempts to copy the "
+            "partition; increase delete.retention.ms"
+        )
+
+    async def check_truncation(self, previous: PartitionBackup) -> None:
+        """Set `truncated` for a backup that will not be continued."""
+        try:
+            await self._read_after(previous, 0)
+        except LogTruncated:
+            self.truncated = True
+
+    async def _extend(self, backup: PartitionBackup, advance: Callable[[int], None]) -> bool:
+        """Copy up to the log end. Return False if `backup` must be discarded."""
+        target, horizon, reused = MAX_OFFSET, 0, backup.size
+        while backup.end_offset < target:
+            log, data = await self._read_after(backup, CHUNK_BYTES)
+            if log.log_start_offset < backup.start_offset:  # the new leader had not applied a deletion
+                return False
+            backup.start_offset = log.log_start_offset
+            while backup.files and backup.files[0].next_offset <= backup.start_offset:
+                reused -= backup.files.pop(0).size
+            if not backup.files:
+                await self._close_file()
+                horizon = log.tombstone_horizon
+            # A tombstone that expired before it was copied would leave its key's older value in the backup. Below the
+            # horizon at which the copy began, those values were already gone.
+            if log.tombstone_horizon > max(horizon, backup.end_offset):
+                return False
+            if reused > 2 * (log.log_size + FILE_BYTES):  # mostly records that compaction has removed since
+                return False
+            horizon = min(horizon, log.tombstone_horizon)
+            # Records may be missing because newer ones replaced them, so those must be copied too.
+            target = max(min(target, log.log_end_offset), log.compactable_to)
+            if data:
+                await self._append(backup, data)
+                advance(len(data))
+        return True
+
+    async def _read_after(self, backup: PartitionBackup, max_bytes: int) -> tuple[ExportRecordsResponse, memoryview]:
+        epoch = backup.files[-1].last_epoch if backup.files else NO_EPOCH
+        request = ExportRecordsRequest(
+            self._topic.topic_id, self._partition, backup.end_offset, max_bytes, last_epoch=epoch
+        )
+        return await self._remote.call_leader(self._topic.name, apis.EXPORT_RECORDS, request, ExportRecordsResponse)
+
+    async def _append(self, backup: PartitionBackup, data: memoryview) -> None:
+        first, offset = parse_header(data), backup.end_offset
+        if not backup.files:
+            offset = min(offset, first.base_offset)
+        elif first.is_hole and first.base_offset < offset:
+            data = memoryview(clip_hole(first, offset) + data[first.size :])
+        chunk = leading_batches(data, offset, check_crc=True)
+        if len(chunk.data) != len(data):
+            raise CorruptBatch(f"{self._topic.name}-{self._partition}: invalid batch at offset {chunk.next_offset}")
+        if self._file is None or backup.files[-1].size >= FILE_BYTES:
+            await self._close_file()
+            name = f"{self._topic.topic_id}-{self._partition}-{offset}-{secrets.token_hex(8)}.batches"
+            self._file = self._directory.open_new(name)
+            backup.files.append(DataFile(name, offset, offset, first.max_timestamp))
+        entry = backup.files[-1]
+        entry.next_offset, entry.last_epoch = chunk.next_offset, chunk.last_epoch
+        entry.size += len(data)
+        entry.crc32c = crc32c(data, entry.crc32c)
+        await self._written()
+        self._writing = self._workers.submit(append_all, self._file, data)
+
+    async def _written(self) -> None:
+        if self._writing is not None:
+            await asyncio.wrap_future(self._writing)
+
+    async def _close_file(self) -> None:
+        if self._file is not None:
+            await self._written()
+            await asyncio.wrap_future(self._workers.submit(self._file.sync))
+            self._file.close()
+            self._file = None

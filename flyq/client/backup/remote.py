@@ -1,0 +1,122 @@
+"""The requests of a backup or restore, with retries across leader changes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, TypeVar, cast
+
+import msgspec
+
+from flyq.client.api import Client
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import NotAuthorized, NotAvailable, NotReady, OutcomeUnknown, UnknownTopic, UnsupportedVersion
+from flyq.model.ids import TopicPartition
+from flyq.model.messages import backup as b
+from flyq.model.messages.core import Message, PartitionResult
+from flyq.protocol import apis
+
+T = TypeVar("T")
+M = TypeVar("M", bound=Message)
+R = TypeVar("R", bound=PartitionResult)
+
+CONCURRENCY = 4
+"""Partitions in flight, each with at most two chunks in memory."""
+
+
+class Remote:
+    """The cluster that is backed up or restored. All methods raise `FlyqError`."""
+
+    def __init__(self, client: Client) -> None:
+        self._cluster = client._open_cluster()
+        self.principal = ""
+        """Set by `metadata`."""
+
+    async def metadata(self) -> b.ClusterMetadata:
+        """Export the metadata. Afterwards `UnknownTopic` for one of its topics means that it was deleted."""
+        first, metadata = await self._page(0)
+        self.principal, response = first.principal, first
+        while response.next_page:
+            response, more = await self._page(response.next_page)
+            metadata.groups += more.groups
+
+        async def catch_up() -> None:
+            await self._cluster.refresh(())
+            if self._cluster.cache.index < first.index:
+                raise NotReady("a broker has not applied the latest metadata yet")
+            await self._cluster.refresh(topic.name for topic in metadata.topics)
+
+        await self._cluster.retrying(catch_up)
+        return metadata
+
+    async def _page(self, page: int) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
+        try:
+            response, data = await self.call(
+                apis.EXPORT_METADATA, b.ExportMetadataRequest(page), b.ExportMetadataResponse
+            )
+        except NotAuthorized as error:
+            raise NotAuthorized(f"backup and restore require a superuser: {error.message}") from None
+        return response, msgspec.json.decode(data, type=b.ClusterMetadata)
+
+    async def call(self, api: apis.Api, request: Message, response: type[M]) -> tuple[M, memoryview]:
+        """Send a request that is safe to repeat to any broker."""
+        tried: set[int] = set()
+
+        async def attempt() -> tuple[M, memoryview]:
+            connection = await self._cluster.any_connection(frozenset(tried))
+            tried.add(connection.hello.broker_id)
+            _check_support(connection, api)
+            try:
+                return await self._cluster.request(connection, api, request, response)
+            except OutcomeUnknown as error:
+                raise NotAvailable(error.message) from None
+
+        return cast(tuple[M, memoryview], await self._cluster.retrying(attempt))
+
+    async def call_leader(
+        self,
+        topic: str,
+        api: apis.Api,
+        request: b.ExportRecordsRequest | b.RestoreRecordsRequest,
+        response: type[R],
+        payload: Sequence[Buffer] = (),
+    ) -> tuple[R, memoryview]:
+        """Send a request that is safe to repeat to a partition's leader."""
+        tp, data = TopicPartition(topic, request.partition), memoryview(b"")
+
+        async def ask(connection: Connection, leaders: list[LeaderRef]) -> list[R]:
+            nonlocal data
+            if leaders[0].topic_id != request.topic_id:
+                raise UnknownTopic(f"topic {topic!r} was deleted and recreated")
+            _check_support(connection, api)
+            request.leader_epoch = leaders[0].leader_epoch
+            result, data = await connection.start_call(api, request, payload)
+            assert isinstance(result, response)
+            return [result]
+
+        outcome = await ask_leaders(self._cluster, [tp], ask)
+        first_error(outcome)
+        return cast(R, outcome[tp]), data
+
+
+def _check_support(connection: Connection, api: apis.Api) -> None:
+    if all(supported.key != api.key for supported in connection.hello.apis):
+        raise UnsupportedVersion(f"broker {connection.hello.broker_id} does not support backups; upgrade it first")
+
+
+async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[Any]]) -> None:
+    """Process `CONCURRENCY` items at a time. The first error cancels the rest and is raised."""
+    remaining = iter(items)
+
+    async def worker() -> None:
+        for item in remaining:
+            await work(item)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(CONCURRENCY):
+                group.create_task(worker())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None

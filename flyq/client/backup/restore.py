@@ -1,0 +1,149 @@
+"""Carries out a restore plan. Every step can be repeated, and topics open to clients only at the end (M11)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
+from flyq.client.backup.manifest import PartitionBackup
+from flyq.client.backup.plan import RestorePlan, TopicPlan
+from flyq.client.backup.remote import Remote, for_each
+from flyq.model.errors import (
+    CorruptState,
+    FlyqError,
+    GroupHasMembers,
+    MetadataConflict,
+    OffsetConflict,
+    UserExists,
+    error_from_code,
+)
+from flyq.model.ids import START_MEMBER
+from flyq.model.messages import backup as b
+from flyq.model.messages import offset as o
+from flyq.model.messages import security as s
+from flyq.model.messages.cluster import AlterConfigsRequest, AlterConfigsResponse
+from flyq.model.messages.core import NO_EPOCH, Result
+from flyq.protocol import apis
+from flyq.records.builder import hole_batch
+from flyq.records.header import parse_header
+
+T = TypeVar("T")
+
+_ITEMS_PER_REQUEST = 50
+"""So many offsets or ACLs of the largest size fit into a request."""
+_LONGEST_HOLE = 2**31 - 1
+
+
+class RestoreRun:
+    """The caller has verified the files. All methods raise `FlyqError`."""
+
+    def __init__(self, remote: Remote, directory: BackupDirectory, plan: RestorePlan) -> None:
+        self._remote = remote
+        self._directory = directory
+        self._plan = plan
+        self._topic_ids: dict[int, int] = {}
+        """The new id for each id in the backup."""
+
+    async def validate(self) -> None:
+        """Check that the cluster would accept the topics, without changing it."""
+        await for_each(self._plan.pending, lambda topic: self._restore_topic(topic, validate_only=True))
+
+    async def run(self, advance: Callable[[int], None]) -> None:
+        """Restore everything. `advance` receives the size of each restored chunk."""
+        remote, topics, additions = self._remote, self._plan.pending, self._plan.additions
+        if additions.configs:
+            await remote.call(apis.ALTER_CONFIGS, AlterConfigsRequest(additions.configs), AlterConfigsResponse)
+        await for_each(topics, self._restore_topic)
+        await remote.metadata()  # so that the client knows the new topics
+        partitions = ((topic, number) for topic in topics for number in range(len(topic.partitions)))
+        await for_each(partitions, lambda item: self._restore_partition(*item, advance))
+        await for_each(additions.groups, self._restore_group)
+        await self._restore_access(additions)
+        await for_each(topics, lambda topic: self._restore_topic(topic, self._topic_ids[topic.source_id]))
+        for quota in additions.quotas:  # last, because they may throttle this client
+            await remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits), s.AlterQuotaResponse)
+
+    async def _restore_topic(
+        self, topic: TopicPlan, complete: int | None = None, *, validate_only: bool = False
+    ) -> None:
+        request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete, validate_only=validate_only)
+        try:
+            response, _ = await self._remote.call(apis.RESTORE_TOPIC, request, b.RestoreTopicResponse)
+        except FlyqError as error:
+            raise type(error)(f"{topic.new.name}: {error.message}", error.details) from None
+        self._topic_ids[topic.source_id] = response.topic_id
+
+    async def _restore_partition(self, topic: TopicPlan, number: int, advance: Callable[[int], None]) -> None:
+        partition = topic.partitions[number]
+        request = b.RestoreRecordsRequest(self._topic_ids[topic.source_id], number, partition.start_offset)
+
+        async def send(*data: memoryview) -> int:
+            response, _ = await self._remote.call_leader(
+                topic.new.name, apis.RESTORE_RECORDS, request, b.RestoreRecordsResponse, data
+            )
+            return response.next_offset
+
+        offset = await send()
+        advance(sum(file.size for file in partition.files if file.next_offset <= offset))
+        while offset != partition.end_offset:
+            chunks = self._chunks(partition, offset)
+            chunk = await asyncio.to_thread(next, chunks, None)
+            if chunk is None or parse_header(chunk.data).base_offset != offset:
+                raise CorruptState(f"{topic.new.name}-{number} does not match the backup; delete the topic")
+            while chunk is not None:
+                offset, following = await asyncio.gather(send(chunk.data), asyncio.to_thread(next, chunks, None))
+                advance(len(chunk.data))
+                chunk = following if offset == chunk.next_offset else None
+
+    def _chunks(self, partition: PartitionBackup, offset: int) -> Iterator[Chunk]:
+        """Yield the batches from `offset` on. Holes fill the offsets before the first file."""
+        first = partition.files[0].base_offset if partition.files else partition.start_offset
+        for base in range(offset, first, _LONGEST_HOLE):
+            end = min(base + _LONGEST_HOLE, first)
+            yield Chunk(memoryview(hole_batch(base, end - 1, 0)), end, 0)
+        for file in partition.files:
+            for chunk in self._directory.chunks(file) if file.next_offset > offset else ():
+                if chunk.next_offset > offset:
+                    restored = leading_batches(chunk.data, parse_header(chunk.data).base_offset, below=offset)
+                    yield chunk._replace(data=chunk.data[len(restored.data) :])
+
+    async def _restore_group(self, group: b.ExportedGroup) -> None:
+        call = self._remote.call
+        for entries in _pages(group.offsets):
+            resets, starts = [], []
+            for entry in entries:
+                key = self._topic_ids[entry.topic_id], entry.partition
+                # A start offset cannot replace the one that a group gets when a topic is recreated.
+                resets.append(o.ResetPartition(*key, None if entry.initial else entry.offset, NO_EPOCH, entry.metadata))
+                if entry.initial:
+                    starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))
+            await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets), o.GroupResult)
+            if starts:
+                request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
+                response, _ = await call(apis.OFFSET_COMMIT, request, o.OffsetCommitResponse)
+                _check(response.partitions, OffsetConflict, GroupHasMembers)  # Kafka groups take no start offsets
+        if group.configs:
+            await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs), o.GroupResult)
+
+    async def _restore_access(self, additions: b.ClusterMetadata) -> None:
+        call = self._remote.call
+        for users in _pages(additions.users):
+            created, _ = await call(apis.ALTER_USERS, s.AlterUsersRequest(users), s.AlterUsersResponse)
+            _check(created.users, UserExists)
+        for tokens in _pages(additions.tokens):
+            issued, _ = await call(apis.ALTER_TOKENS, s.AlterTokensRequest(tokens), s.AlterTokensResponse)
+            _check(issued.tokens, MetadataConflict)
+        for acls in _pages(additions.acls):
+            await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls), s.AlterAclsResponse)
+
+
+def _pages(items: list[T]) -> Iterator[list[T]]:
+    return (items[at : at + _ITEMS_PER_REQUEST] for at in range(0, len(items), _ITEMS_PER_REQUEST))
+
+
+def _check(results: Iterable[Result], *ignored: type[FlyqError]) -> None:
+    for result in results:
+        if result.error and not isinstance(error := error_from_code(result.error, result.message), ignored):
+            raise error

@@ -1,0 +1,137 @@
+"""Messages for backup and restore. `ClusterMetadata` is also stored in backups, so its fields must not change."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, field
+
+from flyq.model.messages.core import (
+    NO_EPOCH,
+    Configs,
+    Epoch,
+    Id,
+    Message,
+    Millis,
+    Name,
+    NewTopic,
+    Number,
+    PartitionRef,
+    PartitionResult,
+    Size,
+)
+from flyq.model.messages.group import GroupId
+from flyq.model.messages.offset import OffsetText
+from flyq.model.messages.security import AclInfo, QuotaInfo, TokenChange, UserChange
+
+BackupId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
+
+
+class ExportedTopic(Message):
+    """`restored_from` is the id of the backup that the topic came from, if any."""
+
+    name: Name
+    topic_id: Id
+    created_ms: int
+    partitions: Number
+    replication_factor: Number
+    configs: Configs
+    restored_from: str = ""
+    incomplete: bool = False
+
+
+class ExportedOffset(PartitionRef):
+    """`initial` marks a start offset. The leader epoch is omitted because it has no meaning in another cluster."""
+
+    offset: Id
+    metadata: OffsetText = b""
+    initial: bool = False
+
+
+class ExportedGroup(Message):
+    """A consumer group, with the number of its members."""
+
+    group: GroupId
+    members: int
+    configs: Configs
+    offsets: list[ExportedOffset]
+
+
+class ClusterMetadata(Message):
+    """`broker_configs` are the topic defaults in the responding broker's configuration file."""
+
+    cluster_id: str
+    brokers: int = 0
+    broker_configs: Configs = field(default_factory=dict)
+    configs: Configs = field(default_factory=dict)
+    topics: list[ExportedTopic] = field(default_factory=list)
+    groups: list[ExportedGroup] = field(default_factory=list)
+    acls_enforced: bool = False
+    users: list[UserChange] = field(default_factory=list)
+    tokens: list[TokenChange] = field(default_factory=list)
+    acls: list[AclInfo] = field(default_factory=list)
+    quotas: list[QuotaInfo] = field(default_factory=list)
+
+
+class ExportMetadataRequest(Message):
+    """Pages after the first contain only groups."""
+
+    page: Number = 0
+    timeout_ms: Millis = 30_000
+
+
+class ExportMetadataResponse(Message):
+    """The payload is `ClusterMetadata` as JSON, at Raft index `index`. `principal` is the caller."""
+
+    index: int
+    principal: str
+    next_page: int = 0
+
+
+class ExportRecordsRequest(PartitionRef):
+    """Read stored batches from `offset` or the log start, whichever is higher. `last_epoch` is checked as by C3."""
+
+    offset: Id = 0
+    max_bytes: Size = 1 << 20
+    leader_epoch: Epoch = NO_EPOCH
+    last_epoch: Epoch = NO_EPOCH
+
+
+class ExportRecordsResponse(PartitionResult):
+    """The payload holds the batches. Compaction may have removed records in favor of any below `compactable_to`."""
+
+    log_start_offset: int = 0
+    log_end_offset: int = 0
+    log_size: int = 0
+    tombstone_horizon: int = 0
+    compactable_to: int = 0
+
+
+class RestoreTopicRequest(Message):
+    """Create a topic that only `restore_records` can use or, with its id in `complete`, open it to clients."""
+
+    topic: NewTopic
+    backup_id: BackupId
+    complete: Id | None = None
+    timeout_ms: Millis = 30_000
+    validate_only: bool = False
+
+
+class RestoreTopicResponse(Message):
+    """`topic_id` is 0 after a dry run."""
+
+    topic_id: int
+
+
+class RestoreRecordsRequest(PartitionRef):
+    """Append the payload if it starts at the log end, and advance the log start once the log has reached it."""
+
+    log_start_offset: Id = 0
+    leader_epoch: Epoch = NO_EPOCH
+    timeout_ms: Millis = 30_000
+
+
+class RestoreRecordsResponse(PartitionResult):
+    """The offset at which to continue. Everything below it is committed."""
+
+    next_offset: int = 0

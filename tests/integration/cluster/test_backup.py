@@ -1,0 +1,90 @@
+"""The procedures of docs/operations/backup.md with access control, and broker failures during both directions."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from flyq.client.backup import partition_copy
+from flyq.model.errors import NotAuthorized
+from flyq.model.ids import TopicPartition
+from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.protocol import apis
+from tests.support.backups import back_up, contents, produce, restore
+from tests.support.cluster import ProcessCluster
+from tests.support.recipes import recipe
+from tests.support.scaling import shell
+
+PASSWORD = "a long enough password"
+
+
+def everything(user: str, allow: bool = True) -> Acl:
+    return Acl(f"User:{user}", Operation.ALL, ResourceKind.ALL, "*", allow=allow)
+
+
+async def test_backup_and_restore(tmp_path, monkeypatch):
+    monkeypatch.setattr(partition_copy, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(partition_copy, "FILE_BYTES", 1)
+    path = tmp_path / "backups" / "flyq"
+    async with (
+        ProcessCluster(tmp_path / "old", security=True) as old,
+        ProcessCluster(tmp_path / "new", 1, security=True) as new,
+    ):
+        source, target = await old.client(), await new.client()
+
+        async def kill_leader():
+            leader = await old.leader("orders")
+            await leader.kill()
+            await leader.launch()
+
+        await source.admin.create_topics(["orders"])
+        await produce(source, range(6))
+        await source.admin.delete_records({TopicPartition("orders", 0): 1})
+        await back_up(source, path, kill_leader)
+        await old.in_sync()
+        await produce(source, range(6, 9))
+        expected = await contents(source)
+        await check_permissions(old, path)
+        await source.admin.reset_group_offsets("billing", {TopicPartition("orders", 0): 7})
+        await source.admin.alter_acls([everything("operator", allow=False)])
+        assert "verified" in await shell(old, recipe("Create a backup", "backup.md"))
+        assert any(b"export metadata" in file.read_bytes() for file in old.folder.glob("*/**/audit/*"))
+
+        await target.admin.create_user("operator", PASSWORD)
+        await target.admin.alter_acls([everything("operator")])
+        login = f"export FLYQ_CLIENT__USER=operator FLYQ_CLIENT__PASSWORD='{PASSWORD}'\n"
+        output = await shell(new, login + recipe("Restore a cluster", "backup.md"))
+        assert "from 3 to 1, with an effective min.insync.replicas of 1" in output
+        assert "user admin already exists" in output
+        assert "would lock you out" in output
+        assert await contents(target) == expected
+        await target.admin.delete_topics(["orders"])
+        command = recipe("Restore some topics", "backup.md").strip() + " --format json 2>/dev/null"
+        assert json.loads(await shell(new, login + command))["added"]["groups"] == 1
+        async with new.connect("ann", PASSWORD) as ann, ann.consumer("orders", group_id="billing") as consumer:
+            assert (await anext(aiter(consumer))).offset == 7
+
+        await source.admin.delete_topics(["orders"])
+        await restore(source, path, kill_leader)
+        assert await contents(source) == expected
+
+
+async def check_permissions(cluster, path):
+    admin = (await cluster.client()).admin
+    denial = Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "orders", allow=False)
+
+    async def refused(acls, message):
+        await admin.alter_acls(acls)
+        for node in cluster.nodes.values():  # an export waits until that broker has applied the change
+            async with cluster.connect(cluster.access.user, cluster.access.password, node) as client:
+                connection = await client._open_cluster().connection(node.node_id)
+                await connection.start_call(apis.EXPORT_METADATA, apis.EXPORT_METADATA.request())
+        async with cluster.connect("ann", PASSWORD) as ann:
+            with pytest.raises(NotAuthorized, match=message):
+                await back_up(ann, path)
+
+    await admin.create_user("ann", PASSWORD)
+    await refused([Acl("User:ann", Operation.ALL, ResourceKind.CLUSTER, "*")], "require a superuser")
+    await refused([everything("ann"), denial], "may not read topic orders")
+    await admin.alter_acls(remove=[denial])

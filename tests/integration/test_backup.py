@@ -1,0 +1,346 @@
+"""Backup and restore between standalone brokers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import shutil
+from pathlib import Path
+
+import pytest
+
+from flyq import errors
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.client.api import connect
+from flyq.client.backup import partition_copy
+from flyq.client.backup.directory import BackupDirectory
+from flyq.client.backup.manifest import encode_manifest
+from flyq.client.backup.remote import Remote
+from flyq.host import private_directory
+from flyq.model.ids import TopicPartition
+from flyq.model.messages.backup import RestoreRecordsRequest, RestoreRecordsResponse
+from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.protocol import apis
+from flyq.records.builder import hole_batch
+from tests.support.backups import back_up, contents, produce, restore
+from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch, sample
+
+GOLDEN = Path(__file__).parents[1] / "formats" / "backup_v1"
+ORDERS = TopicPartition("orders", 0)
+COMPACTED = {
+    "cleanup.policy": "compact",
+    "segment.bytes": 4096,
+    "delete.retention.ms": 0,
+    "min.compaction.lag.ms": "1d",
+}
+
+
+@contextlib.asynccontextmanager
+async def broker(path: Path):
+    config = BrokerConfig(broker=BrokerSection(data_dir=str(path)), listen=ListenSection(port=0))
+    async with Broker(config) as running, connect(f"127.0.0.1:{running.port}") as client:
+        client.address = f"127.0.0.1:{running.port}"
+        yield client
+
+
+@pytest.fixture
+async def source(tmp_path):
+    async with broker(tmp_path / "source") as client:
+        await client.admin.create_topics(["orders"])
+        yield client
+
+
+@pytest.fixture
+async def target(tmp_path):
+    async with broker(tmp_path / "target") as client:
+        yield client
+
+
+@pytest.fixture
+def path(tmp_path, monkeypatch):
+    """A backup directory that gets one batch per request and two per file."""
+    monkeypatch.setattr(partition_copy, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(partition_copy, "FILE_BYTES", 4000)
+    return tmp_path / "backup"
+
+
+def files(path: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in path.iterdir()}
+
+
+async def compact(client, *gone: int) -> None:
+    """Compact until these offsets are removed."""
+    await client.admin.alter_configs("orders", {"min.compaction.lag.ms": 0})
+    async with asyncio.timeout(60):
+        while {record.offset for record in (await contents(client))[2]} & set(gone):
+            await client.admin.run_compaction(["orders"], wait=True)
+    await client.admin.alter_configs("orders", {"min.compaction.lag.ms": "1d"})
+
+
+async def latest_values(client) -> dict[bytes, bytes]:
+    values = {record.key: record.value for record in (await contents(client))[2]}
+    return {key: value for key, value in values.items() if value is not None}
+
+
+async def populate(client) -> None:
+    """The cluster of the golden backup."""
+    admin = client.admin
+    await admin.alter_cluster_configs({"retention.ms": -1})
+    await admin.alter_configs("orders", {"index.secondary": "key"})
+    topic_id = (await admin.describe_topics(["orders"]))["orders"].topic_id
+    await produce(client, "ab", b"deleted")
+    await produce_batch(await client._open_cluster().any_connection(), topic_id, kafka_batch(sample(4), "gzip"))
+    await produce(client, "cd", b"native")
+    await admin.delete_records({ORDERS: 3})
+    await admin.reset_group_offsets("billing", {ORDERS: 6})
+    await admin.alter_group("billing", {"assignor": "range"})
+    await admin.create_partitions("orders", 2)  # gives the group a start offset
+    await admin.create_user("ann", "golden password")
+    await admin.create_token("ann", note="golden")
+    await admin.alter_acls([Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "orders")])
+    await admin.alter_quota("User:ann", {"connections": 5})
+
+
+async def test_round_trip(source, target, path):
+    await populate(source)
+    await back_up(source, path)
+    await restore(target, path)
+    for partition in 0, 1:
+        assert await contents(target, partition=partition) == await contents(source, partition=partition)
+    old, new = await Remote(source).metadata(), await Remote(target).metadata()
+    for field in "configs", "users", "tokens", "acls", "quotas":
+        assert getattr(new, field) == getattr(old, field)
+    assert (new.topics[0].configs, new.groups[0].configs) == (old.topics[0].configs, old.groups[0].configs)
+    assert sorted((e.partition, e.offset, e.initial) for e in new.groups[0].offsets) == [(0, 6, False), (1, 0, True)]
+    assert [record.offset async for record in target.lookup("orders", "key", b"k2")] == [4]
+    assert {file.stat().st_mode & 0o077 for file in (path, *path.iterdir())} == {0}
+
+
+async def test_golden_backup(target):
+    await restore(target, GOLDEN)
+    start, end, records = await contents(target)
+    assert (start, end, [r.key for r in records]) == (3, 8, [b"k1", b"k2", b"k3", b"c", b"d"])
+    assert [record.timestamp for record in records[:3]] == [1001, 1002, 1003]
+    async with (
+        connect(target.address, user="ann", password="golden password") as ann,
+        ann.consumer("orders", group_id="billing") as consumer,
+    ):
+        assert (await anext(aiter(consumer))).key == b"c"
+
+
+async def test_new_producer_is_not_deduplicated_against_restored_batches(source, target, path):
+    await produce(source, "ab")
+    await back_up(source, path)
+    await restore(target, path)
+    await produce(target, "cd")  # the same producer id and sequences
+    assert [record.key for record in (await contents(target))[2]] == [b"a", b"b", b"c", b"d"]
+
+
+@pytest.mark.parametrize("start", [5, 9, 12])
+async def test_incremental_backup_follows_the_log_start(source, target, path, start):
+    await produce(source, "abcdef")
+    first, _ = await back_up(source, path)
+    assert await back_up(source, path) == (0, "")
+    await produce(source, "ghijkl")
+    copied, _ = await back_up(source, path, lambda: source.admin.delete_records({ORDERS: start}))
+    assert copied <= first
+    assert len(list(path.glob("*.batches"))) == (13 - start) // 2
+    await restore(target, path)
+    assert await contents(target) == await contents(source)
+
+
+async def test_large_log_start_and_group_offset_past_the_end(target, path):
+    shutil.copytree(GOLDEN, path)
+    manifest, start = BackupDirectory(str(path)).read_manifest(), 2**33 + 5
+    manifest.partitions["orders"][1].start_offset = start
+    for entry in manifest.metadata.groups[0].offsets:
+        entry.offset = 2**40
+    (path / "manifest").write_bytes(encode_manifest(manifest))
+    await restore(target, path)
+    assert sorted(entry.offset for entry in (await target.admin.group_offsets("billing")).values()) == [8, start]
+    assert await contents(target, partition=1) == (start, start, [])
+    async with target.producer() as producer:
+        await producer.send_and_wait("orders", b"v", key=b"new", partition=1)
+    assert [record.offset async for record in target.lookup("orders", "key", b"new")] == [start]
+
+
+@pytest.mark.parametrize("during", [False, True])
+async def test_expired_tombstone_does_not_resurrect_a_key(source, target, path, during):
+    async def delete_key():
+        await produce(source, "a", None)
+        await produce(source, "yz")
+        await compact(source, 0, 4)
+
+    await source.admin.alter_configs("orders", COMPACTED)
+    await produce(source, "abcd")
+    if not during:
+        await back_up(source, path)
+        await delete_key()
+    await back_up(source, path, delete_key if during else None)
+    assert await back_up(source, path) == (0, "")
+    await restore(target, path)
+    assert await contents(target) == await contents(source)
+
+
+async def test_key_that_is_replaced_during_the_backup_is_not_lost(source, target, path):
+    async def replace_keys():
+        await produce(source, "bcdefgh", b"new" * 1000)
+        await compact(source, 1, 2, 3)
+
+    await source.admin.alter_configs("orders", COMPACTED)
+    await produce(source, "abcd")
+    await back_up(source, path, replace_keys)
+    await restore(target, path)
+    values = await latest_values(target)
+    assert [values[key][:3] for key in (b"a", b"b", b"c", b"d")] == [bytes(3), b"new", b"new", b"new"]
+
+
+async def test_backup_continues_inside_a_hole_and_shrinks_with_the_log(source, target, path):
+    await source.admin.alter_configs("orders", COMPACTED)
+    await produce(source, "aa")
+    await back_up(source, path)
+    await produce(source, "a" * 10)
+    await compact(source, *range(10))
+    await produce(source, "a" * 10)
+    await compact(source, *range(20))  # merges the segments of the first pass
+    await produce(source, "a" * 10)
+    await back_up(source, path)
+    await restore(target, path)
+    assert (await contents(target))[2][2:] == (await contents(source))[2]
+    await compact(source, *range(30))
+    await back_up(source, path)
+    assert sum(map(len, files(path).values())) < 15_000
+
+
+@pytest.mark.parametrize("during", [False, True])
+async def test_deleted_topic_stays_restorable(source, target, path, during):
+    async def recreate():
+        await source.admin.delete_topics(["orders"])
+        await source.admin.create_topics(["orders"])
+        await produce(source, range(9), b"new")
+
+    await produce(source, "ab")
+    await back_up(source, path)
+    original = await contents(source)
+    await produce(source, "cdef")
+    if not during:
+        await recreate()
+    _, warnings = await back_up(source, path, recreate if during else None)
+    [kept] = BackupDirectory(str(path)).kept()
+    assert f"topic orders was deleted; the previous backup is kept as {kept}" in warnings
+    await back_up(source, path)
+    await restore(target, path)
+    assert await contents(target) == await contents(source)
+    await source.admin.delete_topics(["orders"])
+    await restore(source, path, name=kept, topics=["orders"])
+    assert await contents(source) == original
+
+
+@pytest.mark.parametrize(("rewritten", "full"), [("", False), ("wxyz", False), ("wxyz", True)])
+async def test_truncated_partition_is_copied_again(target, path, tmp_path, rewritten, full):
+    data = tmp_path / "source"
+    async with broker(data) as source:
+        await source.admin.create_topics(["orders"])
+        await produce(source, "abcd")
+        await back_up(source, path)
+    [segment] = data.glob("**/orders*/*.log")
+    segment.write_bytes(segment.read_bytes()[:7000])
+    async with broker(data) as source:
+        [state], [node] = await source.admin.describe_partitions(), (await source.admin.describe_cluster()).brokers
+        await source.admin.recover_partition(state, node, "test")
+        await produce(source, rewritten)
+        assert "orders-0 was truncated; the previous backup is kept" in (await back_up(source, path, full=full))[1]
+        await restore(target, path)
+        assert await contents(target) == await contents(source)
+
+
+async def test_failed_runs_leave_the_backup_unchanged(source, target, path, monkeypatch):
+    def full_disk(file, data):
+        file.append([data[:10]])
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    await produce(source, "ab")
+    await back_up(source, path)
+    before = files(path)
+    await produce(source, "cdef")
+    with pytest.raises(errors.ForeignFolder, match="holds a backup of cluster"):
+        await back_up(target, path)
+    with pytest.raises(errors.ForeignFolder, match="not empty"):
+        await back_up(source, path.parent)
+    for second in back_up, restore:
+        with pytest.raises(errors.DataFolderLocked):
+            await back_up(source, path, lambda second=second: second(source, path))
+    for module in private_directory, partition_copy:
+        monkeypatch.setattr(module, "append_all", full_disk)
+        with pytest.raises(errors.StorageFull, match=str(path)):
+            await back_up(source, path)
+        (path / "manifest.tmp").unlink(missing_ok=True)
+        assert files(path) == before
+
+
+async def test_create_replaces_a_missing_file(source, path):
+    await produce(source, "abc")
+    size, _ = await back_up(source, path)
+    lost = next(path.glob("*.batches"))
+    lost.unlink()
+    assert await back_up(source, path) == (size, f"{lost} is missing; the partition was copied again")
+
+
+async def test_interrupted_restore(source, path, tmp_path):
+    async def interrupt():
+        raise errors.StorageFull
+
+    await produce(source, "abcdef")
+    await source.admin.reset_group_offsets("billing", {ORDERS: 1})
+    await back_up(source, path)
+    async with broker(tmp_path / "target") as target:
+        with pytest.raises(errors.StorageFull):
+            await restore(target, path, interrupt)
+    async with broker(tmp_path / "target") as target:
+        topic = (await target.admin.describe_topics(["orders"]))["orders"]
+        assert topic.configs["restore.incomplete"].value == "true"
+        connection = await target._open_cluster().any_connection()
+        with pytest.raises(errors.PartitionOffline, match="restore of topic orders is incomplete"):
+            await produce_batch(connection, topic.topic_id, kafka_batch(sample(1)))
+        with pytest.raises(errors.PartitionOffline, match="restore of topic orders is incomplete"):
+            await fetch_batches(connection, topic.topic_id, 3)
+        with pytest.raises(errors.InvalidConfig):
+            await target.admin.alter_configs("orders", remove=["restore.incomplete"])
+        assert "restore is incomplete" in (await back_up(target, tmp_path / "other"))[1]
+        request = RestoreRecordsRequest(topic.topic_id, 0)
+        response, _ = await connection.start_call(apis.RESTORE_RECORDS, request, [hole_batch(0, 1, 0)])
+        assert response == RestoreRecordsResponse(next_offset=2)  # a repeated request appends nothing
+        await restore(target, path)
+        assert await contents(target) == await contents(source)
+
+        await produce(target, "g")
+        await target.admin.reset_group_offsets("billing", {ORDERS: 7})
+        assert not (await restore(target, path)).pending
+        assert (await target.admin.group_offsets("billing"))[ORDERS].offset == (await contents(target))[1] == 7
+        with pytest.raises(errors.InvalidRequest, match="not being restored"):
+            await connection.start_call(apis.RESTORE_RECORDS, request, [hole_batch(7, 8, 0)])
+
+
+async def test_restore_leaves_existing_topics_alone(source, target, path):
+    await source.admin.create_topics(["other"])
+    await source.admin.alter_cluster_configs({"retention.ms": "1h"})
+    await produce(source, "a", bytes(5 << 20))  # larger than a chunk
+    await back_up(source, path)
+    await target.admin.create_topics(["other"])
+    with pytest.raises(errors.TopicExists, match="'other' already exists"):
+        await restore(target, path)
+    assert [topic.name for topic in await target.admin.list_topics()] == ["other"]
+    await restore(target, path, topics=["orders"])
+    topics = await target.admin.describe_topics()
+    assert [topics[name].configs["retention.ms"].value for name in ("orders", "other")] == ["3600000", "604800000"]
+    assert await contents(target) == await contents(source)
+
+
+async def test_groups_are_exported_in_pages(source, monkeypatch):
+    monkeypatch.setattr("flyq.broker.services.admin.export.MAX_OFFSETS_PARTITION_BYTES", 1)
+    names = [b"\xff%d" % number for number in range(8)]
+    for name in names:
+        await source.admin.reset_group_offsets(name, {ORDERS: 0})
+    assert sorted(group.group for group in (await Remote(source).metadata()).groups) == names

@@ -1,0 +1,112 @@
+"""Damaged backups are refused by name, and restore plans adapt to the cluster."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from flyq.cli.admin.backup import backup
+from flyq.cli.common.runtime import Target
+from flyq.client.backup.directory import BackupDirectory
+from flyq.client.backup.manifest import decode_manifest, encode_manifest
+from flyq.client.backup.plan import RestoreOptions, RestorePlan
+from flyq.model.errors import CorruptState, FlyqError, GroupHasMembers, UnknownTopic, UnsupportedVersion, UsageError
+from flyq.model.messages.backup import ClusterMetadata, ExportedGroup, ExportedTopic
+
+GOLDEN = Path(__file__).parents[2] / "formats" / "backup_v1"
+
+
+def flip(file: Path, at: int) -> None:
+    data = bytearray(file.read_bytes())
+    data[at] ^= 1
+    file.write_bytes(data)
+
+
+DAMAGE = {
+    "missing": Path.unlink,
+    "empty": lambda file: file.write_bytes(b""),
+    "truncated": lambda file: file.write_bytes(file.read_bytes()[:-1]),
+    "extended": lambda file: file.write_bytes(file.read_bytes() + b" "),
+    "offset": lambda file: flip(file, 7),
+    "epoch": lambda file: flip(file, 15),
+    "body": lambda file: flip(file, -5),
+    "link": lambda file: file.symlink_to(file.rename(file.parents[1] / "outside")),
+}
+
+
+@pytest.fixture(autouse=True)
+def no_cluster(monkeypatch):
+    monkeypatch.setattr(Target, "connect", lambda _: pytest.fail("the command contacted a cluster"))
+
+
+@pytest.fixture
+def manifest():
+    return BackupDirectory(str(GOLDEN)).read_manifest()
+
+
+def run(*arguments):
+    return CliRunner().invoke(backup, list(map(str, arguments)), standalone_mode=False)
+
+
+def test_golden_backup_verifies(manifest):
+    result = run("verify", GOLDEN, "--format", "json")
+    assert (result.return_value, json.loads(result.stdout)["problems"]) == (0, [])
+    assert encode_manifest(manifest) == (GOLDEN / "manifest").read_bytes()
+
+
+@pytest.mark.parametrize("command", ["verify", "restore"])
+@pytest.mark.parametrize("pattern", ["manifest", "*.batches"])
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_damage_is_refused_by_name(tmp_path, command, pattern, damage):
+    file = next(shutil.copytree(GOLDEN, tmp_path / "backup").glob(pattern))
+    DAMAGE[damage](file)
+    result = run(command, file.parent)
+    assert result.return_value == 1 or isinstance(result.exception, FlyqError)
+    assert str(file) in result.stderr + str(result.exception)
+
+
+@pytest.mark.parametrize("prefix", ["../", "/", "x/"])
+def test_manifest_cannot_name_a_file_elsewhere(manifest, prefix):
+    file = next(manifest.files())
+    file.name = prefix + file.name
+    with pytest.raises(CorruptState, match="manifest is invalid"):
+        decode_manifest(encode_manifest(manifest), "manifest")
+    assert isinstance(run("verify", GOLDEN, "--manifest", f"{prefix}manifest").exception, UsageError)
+
+
+def test_incomplete_or_newer_manifest(manifest):
+    with pytest.raises(UnsupportedVersion):
+        decode_manifest(encode_manifest(manifest).replace(b"backup 1", b"backup 2"), "manifest")
+    manifest.partitions["orders"][0].start_offset = 0
+    with pytest.raises(CorruptState, match="do not cover"):
+        decode_manifest(encode_manifest(manifest), "manifest")
+
+
+def test_unknown_topic():
+    assert isinstance(run("restore", GOLDEN, "order").exception, UnknownTopic)
+
+
+@pytest.mark.parametrize(
+    ("factor", "before", "after", "expected"),
+    [(3, 3, 1, (1, 1)), (1, 1, 5, (3, 2)), (1, 3, 3, (1, 1)), (5, 5, 3, (3, 2)), (3, 3, 6, (3, 2))],
+)
+def test_replication_adapts(manifest, factor, before, after, expected):
+    manifest.metadata.brokers, manifest.metadata.topics[0].replication_factor = before, factor
+    plan = RestorePlan(manifest, ClusterMetadata("new", after), RestoreOptions(), "anonymous", 0)
+    assert (plan.topics[0].new.replication_factor, plan.topics[0].min_insync_replicas) == expected
+    assert bool(plan.warnings) == (expected[0] != factor)
+
+
+def test_plan_for_a_cluster_in_use(manifest):
+    target = ClusterMetadata("new", 1, topics=[ExportedTopic("other", 1, 0, 1, 1, {})])
+    manifest.metadata.configs["retention.ms"] = "5"
+    plan = RestorePlan(manifest, target, RestoreOptions(), "anonymous", 2000)
+    assert (plan.additions.configs, plan.topics[0].new.configs["retention.ms"]) == ({}, "5")
+    assert "older than retention.ms" in plan.warnings[-1]
+    target.groups = [ExportedGroup(b"billing", 1, {}, [])]
+    with pytest.raises(GroupHasMembers):
+        RestorePlan(manifest, target, RestoreOptions(), "anonymous", 0)
