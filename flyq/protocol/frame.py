@@ -29,6 +29,7 @@ FRAME = struct.Struct(">2sBBHHHIIII")
 FRAME_SIZE = FRAME.size
 assert FRAME_SIZE == 26
 _CRC_AT = FRAME_SIZE - 4
+_HEAD = struct.Struct(FRAME.format[:-1])
 _CRC = struct.Struct(">I")
 
 MAGIC = b"FQ"
@@ -70,9 +71,7 @@ def pack_frame(
     kind: int, api_key: int, api_version: int, correlation_id: int, metadata: bytes, payload_size: int = 0
 ) -> bytes:
     """Header and metadata; the caller sends `payload_size` bytes of payload behind them."""
-    head = FRAME.pack(
-        MAGIC, FRAME_VERSION, kind, api_key, api_version, 0, correlation_id, len(metadata), payload_size, 0
-    )[:_CRC_AT]
+    head = _HEAD.pack(MAGIC, FRAME_VERSION, kind, api_key, api_version, 0, correlation_id, len(metadata), payload_size)
     # the CRC of one part continues in the next: crc32c(b, crc32c(a)) == crc32c(a + b)
     return head + _CRC.pack(crc32c(metadata, crc32c(head))) + metadata
 

@@ -96,6 +96,8 @@ class Progress:
         if size:
             self.in_flight.append((end, size))
             self.in_flight_bytes += size
+            if now < self.watermark_at:  # records keep coming, so the next ones can carry the high watermark
+                self.watermark_at = now + WATERMARK_SECONDS
 
     def acknowledged(self, matched: int, flushed: int, log_start: int, high_watermark: int) -> None:
         """L4: positions only rise."""

@@ -168,6 +168,18 @@ def test_l3_a_watermark_that_keeps_moving_travels_with_the_records_and_the_last_
     assert [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)] == [(3, False)]
 
 
+def test_l3_a_steady_stream_needs_no_pushes_for_the_high_watermark(bench: Bench) -> None:
+    bench.later(WATERMARK_SECONDS)
+    for end in range(1, 11):
+        bench.produce(str(end))
+        bench.run()
+        for peer in (2, 3):
+            bench.ack(peer, end)
+        bench.later(WATERMARK_SECONDS * 0.6)
+    bench.later(WATERMARK_SECONDS * 0.6)
+    assert [push.high_watermark for push in bench.pushes(2) if not push.data] == [1, 10]
+
+
 def test_l3_what_was_just_appended_is_pushed_as_it_is(bench: Bench) -> None:
     """One buffer for all followers, and no read; who is behind is read to."""
     bench.produce("a")
