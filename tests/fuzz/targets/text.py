@@ -10,6 +10,7 @@ from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_cluster import parse_member
 from flyq.app.new_cluster import parse_broker
 from flyq.cli.admin.groups.offset_files import csv_text, json_document, parse_offsets
+from flyq.cli.admin.reassign import _parse_brokers, _parse_throttle
 from flyq.cli.common import record_format
 from flyq.cli.common.group_names import group_bytes, id_bytes, id_text, member_bytes
 from flyq.cli.common.options import parse_configs, parse_numbers, parse_topic_configs
@@ -152,7 +153,15 @@ _OFFSETS = (
     b"group,topic,partition,offset,metadata\ng,t,0,5,m\n",
 )
 _ADDRESSES = (split_host, parse_bootstrap, parse_member, parse_broker, lambda line: parse_advertised(line, 7171))
-_AMOUNTS = (parse_size, parse_duration_ms, parse_numbers, _parse_rate, lambda line: parse_configs(line.split()))
+_AMOUNTS = (
+    parse_size,
+    parse_duration_ms,
+    parse_numbers,
+    _parse_rate,
+    _parse_brokers,
+    lambda line: _parse_throttle(None, None, line),
+    lambda line: parse_configs(line.split()),
+)
 
 TARGETS = (
     Target("config-file", _config_file, [_TOML, _CLIENT]),
