@@ -127,7 +127,6 @@ def encode_batch(
     values: Sequence[bytes | None],
     headers: Sequence[Headers | None] | None = None,
     *,
-    runs: Sequence[int] | None = None,
     codec: int = NONE,
     base_offset: int = 0,
     leader_epoch: int = 0,
@@ -136,8 +135,8 @@ def encode_batch(
     last_offset_delta: int | None = None,
     checksum: bool = True,
 ) -> bytearray:
-    """A batch of columns; `timestamps` are absolute, one for each record, or with `runs` for so many in a row. The
-    offsets are for compacted batches. Without `checksum` it is not whole before `stamp_producer`."""
+    """A batch of columns; `timestamps` are absolute, one for each record. The offsets are for compacted batches.
+    Without `checksum` it is not whole before `stamp_producer`."""
     count = len(values)
     if not 0 < count <= MAX_RECORDS_PER_BATCH:
         raise RecordTooLarge(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
@@ -148,7 +147,7 @@ def encode_batch(
         low, top = min(timestamps), max(timestamps)
     if low < 0 or top > LARGEST_TIMESTAMP:
         raise InvalidRecord(f"a timestamp must be in milliseconds since 1970, not {low if low < 0 else top}")
-    deltas = None if low == top else timestamp_deltas(timestamps, runs)
+    deltas = None if low == top else timestamp_deltas(timestamps, None)
     if keys is not None and keys.count(None) == count:
         keys = None
     if codec == NONE and are_large(values):
@@ -177,7 +176,7 @@ def compress_batch(plain: bytearray, codec: int) -> bytearray:
 
 
 def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]:
-    """For each record, its distance from the first timestamp."""
+    """For each record, its distance from the first timestamp. `runs` gives how many records have each timestamp."""
     base = timestamps[0]
     deltas = array("q", [timestamp - base for timestamp in timestamps])
     if runs is None or max(runs) == 1:
