@@ -23,7 +23,7 @@ from flyq.sync.background import Background
 from flyq.sync.deadline import seconds_left
 
 if TYPE_CHECKING or accelerator.ENABLED:
-    from flyq.client.producer._records import Handoff
+    from flyq.client.producer import _records
 
 _GRACE = 1.0
 """Seconds for the loop to say whether a record was taken after all."""
@@ -272,7 +272,7 @@ class Inbox:
         self._room: asyncio.Task[None] | None = None
         self._end: asyncio.Task[None] | None = None
         self._when_taken: dict[Delivery, Callable[[], None]] = {}
-        self.handoff = None if producer._appender is None else Handoff(self, Delivery, producer._appender)
+        self.handoff = None if producer._appender is None else _records.Handoff(self, Delivery, producer._appender)
         producer._sender.load_interval = _LOAD_INTERVAL
 
     @property

@@ -95,6 +95,6 @@ def python_encode_columns(
 
 
 if accelerator.ENABLED:
-    from flyq.client.producer._records import encode_columns as encode_columns
-else:
-    encode_columns = python_encode_columns
+    from flyq.client.producer import _records
+
+encode_columns = _records.encode_columns if accelerator.ENABLED else python_encode_columns

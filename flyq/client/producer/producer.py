@@ -42,7 +42,7 @@ from flyq.records.compression import codec_number
 from flyq.records.message import HeadersLike, Message
 
 if TYPE_CHECKING or accelerator.ENABLED:
-    from flyq.client.producer._records import Appender
+    from flyq.client.producer import _records
 
 _BULK_CHUNK = 10_000
 """Records that `send_many` appends before it looks at the buffer again."""
@@ -92,11 +92,11 @@ class Producer:
         self._end: asyncio.Task[None] | None = None
         self._yield = CooperativeYield()
         self._yield_at = 0.0
-        self._appender: Appender | None = None
-        self._send_appender: Appender | None = None  # `send` has more conditions, so it has its own `now_ms`
+        self._appender: _records.Appender | None = None
+        self._send_appender: _records.Appender | None = None  # `send` has more conditions, so it has its own `now_ms`
         if accelerator.ENABLED and clock is None:
-            self._appender = Appender(self._machine, self._topics, self._open_batch)
-            self._send_appender = Appender(self._machine, self._topics, self._open_batch)
+            self._appender = _records.Appender(self._machine, self._topics, self._open_batch)
+            self._send_appender = _records.Appender(self._machine, self._topics, self._open_batch)
 
     async def __aenter__(self) -> Producer:
         return self
