@@ -28,13 +28,15 @@ def signing_key_file(config: BrokerConfig) -> str:
     return config.peer.key if config.peer.tls and config.cluster.members() else config.listen.key
 
 
-async def reset_password(config: BrokerConfig, user: str, password: str) -> None:
+async def reset_password(config: BrokerConfig, user: str, password: str, *, validate_only: bool = False) -> None:
     """Have the running broker with this configuration change a user's password. Raises `FlyqError`."""
     directory = config.broker.data_dir
     path = f"{directory}/{reset.REQUEST_FILE}"
     verifier = write_verifier(check_user_name(user), make_credential(password, secrets.token_bytes(SALT_BYTES)))
     key = b"".join(read_tls_files(_FS, [signing_key_file(config)]))
-    request = reset.encode_request(reset.ResetRequest(verifier, _operator(), SystemClock().wall_ms()), key)
+    request = reset.encode_request(
+        reset.ResetRequest(verifier, _operator(), SystemClock().wall_ms(), validate_only), key
+    )
     try:
         replace_as_owner(path, request, like=directory, mode=0o600)
     except OSError as error:

@@ -42,6 +42,7 @@ class ResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     verifier: str
     operator: Annotated[str, msgspec.Meta(max_length=200)]
     time_ms: int
+    validate_only: bool = False
 
 
 class ResetResult(msgspec.Struct, frozen=True):
@@ -129,6 +130,9 @@ class PasswordResets:
             request = decode_request(data, key, self._clock.wall_ms())
             name, credential = read_verifier(request.verifier)
             event = Event(CHANGE, f"local:{request.operator}", about=f"reset the password of user {name}")
+            self._check_user(name)
+            if request.validate_only:
+                return ResetResult(signature_of(data))
             # Recorded first, because the change can take effect even if this broker stops while proposing it.
             self._audit(msgspec.structs.replace(event, outcome="requested"))
             scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
@@ -143,8 +147,9 @@ class PasswordResets:
     async def _alter(self, command: AlterUser) -> None:
         outcome = (await self._control_plane.consensus.propose(encode_command(command))).result
         assert isinstance(outcome, Outcome)
-        try:
-            outcome.reply.unwrap()
-        except UnknownUser as error:
-            known = sorted(super_users(self._control_plane.machine.image.security))[:10]
-            raise UnknownUser(f"{error.message}; superusers: {', '.join(known)}") from None
+        outcome.reply.unwrap()
+
+    def _check_user(self, name: str) -> None:
+        view = self._control_plane.machine.image.security
+        if view.user(name) is None:
+            raise UnknownUser(f"user {name} does not exist; superusers: {', '.join(sorted(super_users(view))[:10])}")

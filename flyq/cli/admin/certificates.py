@@ -13,7 +13,7 @@ from flyq.app.config import load_config
 from flyq.app.config_values import host_names
 from flyq.app.peers import read_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import format_option
+from flyq.cli.common.options import dry_run_option, format_option
 from flyq.cli.common.output import Column, emit, note
 from flyq.gateway.origin import split_host
 from flyq.host.clock import SystemClock
@@ -54,10 +54,11 @@ def certificates() -> None:
 @directory_option
 @out_option
 @click.option("--days", type=_DAYS, default=pki.CLIENT_DAYS, show_default=True, help="Validity in days.")
+@dry_run_option
 @format_option
-def issue_client(user: str, directory: str, out: str, days: int, form: str) -> None:
+def issue_client(user: str, directory: str, out: str, days: int, dry_run: bool, form: str) -> None:
     """Issue USER.pem and USER.key for a client."""
-    _write_new(out, user, pki.issue_client(_authority(directory), user, _now(), days), form)
+    _write_new(out, user, pki.issue_client(_authority(directory), user, _now(), days), dry_run, form)
     note(f"to log in with it, user {user} must exist and the brokers' listen.client_authority must name this CA")
 
 
@@ -67,8 +68,11 @@ def issue_client(user: str, directory: str, out: str, days: int, form: str) -> N
 @out_option
 @name_option
 @click.option("--days", type=_DAYS, default=pki.NODE_DAYS, show_default=True, help="Validity in days.")
+@dry_run_option
 @format_option
-def issue_broker(config_file: str, directory: str, out: str, names: tuple[str, ...], days: int, form: str) -> None:
+def issue_broker(
+    config_file: str, directory: str, out: str, names: tuple[str, ...], days: int, dry_run: bool, form: str
+) -> None:
     """Issue node.pem and node.key for a broker.
 
     CONFIG is the broker's flyq.toml. The certificate lists the hosts in it, and those of the current certificate if
@@ -86,7 +90,9 @@ def issue_broker(config_file: str, directory: str, out: str, names: tuple[str, .
     if FS.exists(current := config.peer.certificate or config.listen.certificate):
         hosts += sorted(pki.host_names(_read(current)))
     identity = Identity(config.broker.cluster_id, config.broker.id)
-    _write_new(out, "node", pki.issue_node(_authority(directory), identity, _now(), dict.fromkeys(hosts), days), form)
+    _write_new(
+        out, "node", pki.issue_node(_authority(directory), identity, _now(), dict.fromkeys(hosts), days), dry_run, form
+    )
 
 
 @certificates.command(epilog=EXIT_CODES)
@@ -94,8 +100,11 @@ def issue_broker(config_file: str, directory: str, out: str, names: tuple[str, .
 @directory_option
 @name_option
 @click.option("--days", type=_DAYS, help="Validity in days.  [default: as before]")
+@dry_run_option
 @format_option
-def renew(files: tuple[str, ...], directory: str, names: tuple[str, ...], days: int | None, form: str) -> None:
+def renew(
+    files: tuple[str, ...], directory: str, names: tuple[str, ...], days: int | None, dry_run: bool, form: str
+) -> None:
     """Renew broker, client or CA certificates in place.
 
     Each certificate keeps its names and its key, which this command does not need. It may have expired.
@@ -110,10 +119,11 @@ def renew(files: tuple[str, ...], directory: str, names: tuple[str, ...], days: 
             raise ConfigError(f"{path}: {error.message}; nothing was changed") from None
     for path, content in renewed.items():
         try:
-            replace_as_owner(os.path.realpath(path), content, like=path)
+            if not dry_run:
+                replace_as_owner(os.path.realpath(path), content, like=path)
         except OSError as error:
             raise StorageFailed(f"{path} cannot be replaced: {error.strerror}") from None
-    _report(renewed, form)
+    _report(renewed, dry_run, form)
 
 
 def _now() -> datetime.datetime:
@@ -130,26 +140,29 @@ def _authority(directory: str) -> pki.KeyPair:
     return pki.KeyPair(_read(f"{directory}/authority.pem"), _read(key))
 
 
-def _write_new(directory: str, name: str, pair: pki.KeyPair, form: str) -> None:
+def _write_new(directory: str, name: str, pair: pki.KeyPair, dry_run: bool, form: str) -> None:
     directory = os.path.normpath(directory)
     certificate, key = f"{directory}/{name}.pem", f"{directory}/{name}.key"
     for path in filter(FS.exists, (certificate, key)):
         raise UsageError(f"{path} already exists; choose another --out, or use `flyq admin certificates renew`")
     try:
-        FS.make_dirs(directory)
-        write_private(key, pair.key)
-        write_durably(FS, certificate, pair.certificate)
+        if not dry_run:
+            FS.make_dirs(directory)
+            write_private(key, pair.key)
+            write_durably(FS, certificate, pair.certificate)
     except OSError as error:
         if not isinstance(error, FileExistsError):
             with contextlib.suppress(OSError):
                 FS.unlink(key)
         raise StorageFailed(f"cannot write to {directory}: {error.strerror}") from None
-    _report({certificate: pair.certificate}, form)
+    _report({certificate: pair.certificate}, dry_run, form)
 
 
-def _report(written: Mapping[str, bytes], form: str) -> None:
+def _report(written: Mapping[str, bytes], dry_run: bool, form: str) -> None:
     rows = []
     for path, content in written.items():
         subject, end = pki.validity(content)
         rows.append({"file": path, "subject": subject, "expires_ms": round(end.timestamp() * 1000)})
     emit(form, {"certificates": rows}, rows, _COLUMNS)
+    if dry_run:
+        note("dry run: nothing was written")

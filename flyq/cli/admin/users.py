@@ -130,8 +130,9 @@ def alter_user(
 @click.argument("name", metavar="USER")
 @click.option("--broker-config", required=True, metavar="FILE", help="The flyq.toml of a broker on this machine.")
 @password_option
+@dry_run_option
 @format_option
-def reset_password(name: str, broker_config: str, password_file: str | None, form: str) -> int:
+def reset_password(name: str, broker_config: str, password_file: str | None, dry_run: bool, form: str) -> int:
     """Reset a lost password without logging in.
 
     Run this on the machine of a running broker, with access to its TLS key and data directory. The reset is
@@ -140,9 +141,9 @@ def reset_password(name: str, broker_config: str, password_file: str | None, for
     from flyq.app import password_reset  # imports the broker, which the other commands do not need
 
     config, _ = load_config(broker_config, os.environ, {})
-    run_async(password_reset.reset_password(config, name, new_password(password_file)))
+    run_async(password_reset.reset_password(config, name, new_password(password_file), validate_only=dry_run))
     results = Results()
-    results.add(name, "password reset")
+    results.add(name, "password would be reset" if dry_run else "password reset")
     return results.finish(form)
 
 

@@ -92,6 +92,9 @@ def test_renewal_keeps_the_owner_a_link_and_a_key_in_the_same_file(directory):
     ("arguments", "message"),
     [
         ("renew 1/node.pem foreign.pem", "foreign.pem: the certificate was not issued by this CA"),
+        ("renew 1/node.pem --dry-run", "nothing was written"),
+        ("issue-client ann --out x --dry-run", "nothing was written"),
+        ("issue-broker 1/flyq.toml --out x --dry-run", "nothing was written"),
         ("renew 1/node.key", "contains no PEM certificate"),
         ("renew missing.pem", "missing.pem cannot be read"),
         ("renew 1/node.pem --dir 1", "1/authority.key does not exist"),
@@ -103,7 +106,7 @@ def test_renewal_keeps_the_owner_a_link_and_a_key_in_the_same_file(directory):
         (f"issue-client {'u' * 65} --out x", "at most 64 characters"),
     ],
 )
-def test_refusals_change_nothing(directory, capsys, arguments, message):
+def test_refusals_and_dry_runs_change_nothing(directory, capsys, arguments, message):
     foreign = pki.issue_node(pki.create_authority("c", NOW), Identity("c", 1), NOW)
     (directory / "foreign.pem").write_bytes(foreign.certificate)
 
@@ -111,7 +114,7 @@ def test_refusals_change_nothing(directory, capsys, arguments, message):
         return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
     before = files()
-    assert certificates(*arguments.split()) != 0
+    assert (certificates(*arguments.split()) == 0) == ("--dry-run" in arguments)
     assert message in capsys.readouterr().err
     assert files() == before
 
@@ -155,6 +158,7 @@ async def test_a_reset_replaces_the_password_and_is_audited(secure, capsys):
     (await secure.open(Login("admin", "a new one"))).abort()
     with pytest.raises(AuthenticationFailed):
         await secure.open(secure.admin_login)
+    await operator.reset_password(config_of(secure), "admin", "x", validate_only=True)
     with pytest.raises(UnknownUser, match="superusers: User:admin"):
         await operator.reset_password(config_of(secure), "root", "x")
     with pytest.raises(NotAuthorized, match="not signed with this broker's key"):
