@@ -23,7 +23,7 @@ from tests.fuzz.targets.compiled import SANITIZED
 ROOT = Path(__file__).parents[2]
 FOUND = Path(__file__).parent / "found"
 # Python's own flags include -fwrapv, which would hide signed overflow.
-CFLAGS = "-O0 -g1 -fno-wrapv -fsanitize=address,signed-integer-overflow,bounds -fno-sanitize-recover=all"
+CFLAGS = "-Og -g1 -fno-wrapv -fsanitize=address,signed-integer-overflow,bounds -fno-sanitize-recover=all"
 
 
 def runtime() -> str | None:
