@@ -130,3 +130,24 @@ async def test_handlers_do_not_inherit_context_variables(client):
         await done.wait()
     await task
     assert set(seen) == {"caller"}
+
+
+async def test_run_shares_tasks_again_after_a_handler_has_suspended(monkeypatch):
+    monkeypatch.setattr("flyq.client.group.runner._PASS_SECONDS", HANG_SECONDS)
+    tasks, done = [], asyncio.Event()
+
+    async def handle(record):
+        if record.offset == 0:
+            await asyncio.sleep(0)
+        tasks.append(asyncio.current_task())
+        if len(tasks) == 5000:
+            done.set()
+
+    async with FakeBroker() as broker:
+        broker.add_topic("t", 1)
+        fill(broker.topics["t"].logs[0], 5000, 1000)
+        async with FakeGroups(broker), connect(broker) as client, member(client) as consumer:
+            task = asyncio.create_task(consumer.run(handle, concurrency=2))
+            await done.wait()
+        await task
+    assert len(set(tasks)) < 4000

@@ -2,7 +2,7 @@
 
 One task polls while there is capacity. Polled records enter a backlog, and a *pass* calls their handlers one after the
 other in a single task. When a handler suspends or raises, its record keeps that task and is registered with the
-scheduler. Records that must wait for their key or for capacity go to the scheduler too, and each gets its own task.
+scheduler. Records that must wait for their key go to the scheduler too, and each gets its own task.
 
 An unfinished record blocks only its partition's commits. `max_poll_interval_ms` applies to the oldest running handler,
 so a hung handler loses the assignment but a series of slow ones does not.
@@ -360,12 +360,8 @@ class Runner:
         if self._ending:
             return
         self._end_pass()
-        if self._backlog:
-            if self._stopping.is_set() or not self._scheduler.has_room:
-                self._queue_backlog()
-            elif not self._pass_scheduled:
-                self._pass_scheduled = True
-                self._spawn(self._run_pass())
+        if self._stopping.is_set():
+            self._queue_backlog()
         held: list[tuple[Hashable, _Item]] = []
         while (found := self._scheduler.take()) is not None:
             order_key, item = found
@@ -385,6 +381,11 @@ class Runner:
             self._scheduler.back(order_key, item)
         if held and self._again is None:
             self._again = self._loop.call_later(_LOOK_AGAIN, self._begin_held)
+        if held:
+            self._queue_backlog()  # other partitions must not wait for these
+        elif self._backlog and self._scheduler.has_room and not self._pass_scheduled:
+            self._pass_scheduled = True
+            self._spawn(self._run_pass())
 
     def _begin_held(self) -> None:
         self._again = None
