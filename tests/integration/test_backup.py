@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,7 @@ from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
 from tests.support.backups import back_up, contents, produce, restore
+from tests.support.commands import environment
 from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch, sample
 
 GOLDEN = Path(__file__).parents[1] / "formats" / "backup_v1"
@@ -278,6 +280,25 @@ async def test_failed_runs_leave_the_backup_unchanged(source, target, path, monk
             await back_up(source, path)
         (path / "manifest.tmp").unlink(missing_ok=True)
         assert files(path) == before
+
+
+async def test_killed_run_leaves_the_backup_valid(source, target, path):
+    await produce(source, "ab")
+    await back_up(source, path)
+    before, expected = files(path), await contents(source)
+    await produce(source, "cd")
+    script = (
+        "import os, runpy; os.replace = lambda *_: os.kill(os.getpid(), 9); runpy.run_module('flyq', None, '__main__')"
+    )
+    arguments = "admin", "backup", "create", str(path), "-b", source.address
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", script, *arguments, env=environment())
+    assert await process.wait() == -9
+    leftovers = files(path).keys() - before.keys()
+    assert len(leftovers) == 2
+    await restore(target, path)
+    assert await contents(target) == expected
+    await back_up(source, path)
+    assert not leftovers & files(path).keys()
 
 
 async def test_create_replaces_a_missing_file(source, path):

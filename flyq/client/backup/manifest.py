@@ -10,9 +10,10 @@ from typing import Annotated
 
 import msgspec
 
-from flyq.model.errors import CorruptState, UnsupportedVersion
+from flyq.model.errors import CorruptState, InvalidConfig, UnsupportedVersion
 from flyq.model.messages.backup import BackupId, ClusterMetadata
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
+from flyq.model.topic_config import canonical_config
 
 VERSION = 1
 DATA_FILE = r"^[0-9]+-[0-9]+-[0-9]+-[0-9a-f]{16}\.batches\Z"
@@ -78,13 +79,16 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
     try:
         manifest = msgspec.json.decode(body, type=Manifest)
         _check_consistency(manifest)
-    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+    except (msgspec.DecodeError, InvalidConfig, ValueError, RecursionError) as error:
         raise CorruptState(f"{path} is invalid: {error}") from None
     return manifest
 
 
 def _check_consistency(manifest: Manifest) -> None:
-    expected = sorted((topic.name, topic.partitions) for topic in manifest.metadata.topics)
+    metadata = manifest.metadata
+    for configs in metadata.broker_configs, metadata.configs, *(topic.configs for topic in metadata.topics):
+        canonical_config(configs)
+    expected = sorted((topic.name, topic.partitions) for topic in metadata.topics)
     if expected != sorted((name, len(partitions)) for name, partitions in manifest.partitions.items()):
         raise ValueError("its topics and partitions do not match")
     for name, partitions in manifest.partitions.items():

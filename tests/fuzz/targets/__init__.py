@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.fuzz.target import Target
 from tests.fuzz.targets import (
+    backup,
     compiled,
     kafka_records,
     kafka_requests,
@@ -33,4 +34,5 @@ TARGETS: tuple[Target, ...] = (
     *secondary.TARGETS,
     *security.TARGETS,
     *rest.TARGETS,
+    *backup.TARGETS,
 )

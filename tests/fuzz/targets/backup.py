@@ -1,0 +1,21 @@
+"""Backup manifests, and the restore plans that are made from them."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path
+
+from flyq.client.backup.manifest import decode_manifest
+from flyq.client.backup.plan import RestoreOptions, RestorePlan
+from flyq.model.messages.backup import ClusterMetadata
+from tests.fuzz.target import Target
+
+_GOLDEN = (Path(__file__).parents[2] / "formats" / "backup_v1" / "manifest").read_bytes()
+
+
+def _manifest(body: bytes) -> None:
+    manifest = decode_manifest(f"flyq-backup 1 {hashlib.sha256(body).hexdigest()}\n".encode() + body, "manifest")
+    RestorePlan(manifest, ClusterMetadata("new", 1), RestoreOptions(), "anonymous", 0)
+
+
+TARGETS = (Target("backup-manifest", _manifest, [_GOLDEN.partition(b"\n")[2]]),)
