@@ -75,6 +75,12 @@ class OsFile:
             buffers = [b"".join(buffers)]
         return os.writev(self._fd, buffers)
 
+    def start_write_back(self, offset: int) -> None:
+        """Have Linux start writing the data from `offset` on, which shortens a later `sync`."""
+        if hasattr(os, "posix_fadvise"):
+            with contextlib.suppress(OSError):
+                os.posix_fadvise(self._fd, offset, 0, os.POSIX_FADV_DONTNEED)
+
     def truncate(self, size: int) -> None:
         os.ftruncate(self._fd, size)
 

@@ -9,7 +9,7 @@ import os
 import stat
 from collections.abc import Iterator
 
-from flyq.host.filesystem import Buffer, File
+from flyq.host.filesystem import Buffer
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 
 
@@ -58,7 +58,7 @@ class PrivateDirectory:
         with contextlib.closing(OsFile(self.path_of(name), os.O_RDONLY | os.O_NOFOLLOW)) as file:
             return file.pread(length, position)
 
-    def open_new(self, name: str) -> File:
+    def open_new(self, name: str) -> OsFile:
         return OsFile(self.path_of(name), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
 
     def replace(self, name: str, data: bytes) -> None:
@@ -79,8 +79,9 @@ class PrivateDirectory:
         self._fs.unlink(self.path_of(name))
 
 
-def append_all(file: File, data: Buffer) -> None:
+def append_all(file: OsFile, data: Buffer) -> None:
     """Continue after a short write, so that its cause is raised."""
-    rest = memoryview(data)
+    start, rest = file.size(), memoryview(data)
     while rest:
         rest = rest[file.append([rest]) :]
+    file.start_write_back(start)

@@ -322,6 +322,7 @@ async def test_interrupted_restore(source, path, tmp_path):
     async with broker(tmp_path / "target") as target:
         topic = (await target.admin.describe_topics(["orders"]))["orders"]
         assert topic.configs["restore.incomplete"].value == "true"
+        assert "restore is incomplete" in str(await target.admin.describe_partitions(unhealthy_only=True))
         connection = await target._open_cluster().any_connection()
         with pytest.raises(errors.PartitionOffline, match="restore of topic orders is incomplete"):
             await produce_batch(connection, topic.topic_id, kafka_batch(sample(1)))

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.leaderless import state_of, unfenced, why_leaderless
+from flyq.model import topic_config
 from flyq.model.reasons import FOLLOWER_LAG, LEADERLESS, OFFLINE, REASSIGNMENT_STUCK, UNDER_MIN_ISR, UNDER_REPLICATED
 
 LAG_SECONDS = 2.5
@@ -49,6 +50,9 @@ def partition_problems(
     """Everything that is wrong with a partition, the worst first; empty = healthy. `min_insync` is its M (M0), `lags`
     what its leader knows, `offline` why this broker, its leader, cannot serve it."""
     known = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
+    topic = image.topic_by_id(state.topic_id)
+    if topic is not None and topic_config.RESTORE_INCOMPLETE in topic.configs:
+        offline = offline or "its restore is incomplete; if `flyq admin backup restore` has stopped, run it again"
     found = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
     if state.leader is None:
         return [*found, Problem(LEADERLESS, why_leaderless(image, state))]

@@ -12,7 +12,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, leading_batches
 from flyq.client.backup.manifest import DataFile, PartitionBackup
 from flyq.client.backup.remote import Remote
-from flyq.host.filesystem import File
+from flyq.host.os_filesystem import OsFile
 from flyq.host.private_directory import append_all
 from flyq.model.errors import CorruptBatch, LogTruncated, NotAvailable
 from flyq.model.limits import MIB
@@ -38,7 +38,7 @@ class PartitionCopy:
         self._workers = workers
         self._topic = topic
         self._partition = partition
-        self._file: File | None = None
+        self._file: OsFile | None = None
         self._writing: Future[None] | None = None
         self.truncated = False
         """Whether the cluster has lost records that were already copied."""
