@@ -30,7 +30,7 @@ class PrivateDirectory:
             os.chmod(self.path, 0o700)
 
     def names(self) -> list[str]:
-        return self._fs.list_dir(self.path)
+        return self._fs.list_dir(self.path) if self._fs.exists(self.path) else []
 
     @contextlib.contextmanager
     def lock(self, name: str, *, exclusive: bool) -> Iterator[None]:

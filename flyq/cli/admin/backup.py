@@ -23,7 +23,7 @@ from flyq.cli.common.options import (
     topics_argument,
     yes_option,
 )
-from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note
+from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import MANIFEST, BackupDirectory
@@ -65,10 +65,11 @@ def backup() -> None:
 @backup.command(epilog=EXIT_CODES)
 @_directory_argument
 @click.option("--full", is_flag=True, help="Copy all records again, for example to repair a damaged backup.")
+@dry_run_option
 @progress_option
 @format_option
 @target_options
-def create(path: str, full: bool, no_progress: bool, form: str, target: Target) -> None:
+def create(path: str, full: bool, dry_run: bool, no_progress: bool, form: str, target: Target) -> None:
     """Back up a running cluster, or update the backup in DIR.
 
     Requires a superuser. If the command fails, the previous backup remains valid.
@@ -78,6 +79,9 @@ def create(path: str, full: bool, no_progress: bool, form: str, target: Target) 
       flyq admin backup create /backups/flyq
     """
     directory = BackupDirectory(path)
+    if dry_run:
+        run_async(_preview_backup(directory, target, form))
+        return
 
     async def run() -> dict[str, Any]:
         async with target.connect() as client:
@@ -86,7 +90,11 @@ def create(path: str, full: bool, no_progress: bool, form: str, target: Target) 
                 manifest = await job.run(SystemClock().wall_ms())
                 reused = {file.name for file in job.previous.files()} if job.previous else set()
                 copied = sum(file.size for file in manifest.files() if file.name not in reused)
-                return _describe(directory, manifest) | {"copied_bytes": copied, "warnings": job.warnings}
+                return _describe(directory, manifest) | {
+                    "result": "backed up",
+                    "copied_bytes": copied,
+                    "warnings": job.warnings,
+                }
 
     document = run_async(run())
     _warn(document["warnings"])
@@ -186,6 +194,14 @@ def restore(
         emit_json({"result": result, **document})
     else:
         print(f"{result}: " + ", ".join(f"{kind} {count}" for kind, count in document["added"].items()))
+
+
+async def _preview_backup(directory: BackupDirectory, target: Target, form: str) -> None:
+    async with target.connect() as client:
+        with directory.opened():
+            metadata = await BackupRun(Remote(client), directory, lambda size: None).validate()
+    rows = [{"name": topic.name, "partitions": topic.partitions} for topic in metadata.topics if not topic.incomplete]
+    emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])
 
 
 async def _restore(job: RestoreRun, plan: RestorePlan, hidden: bool) -> None:

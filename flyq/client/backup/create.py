@@ -11,7 +11,7 @@ from flyq.client.backup.manifest import Manifest, PartitionBackup, encode_manife
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.model.errors import ForeignFolder, UnknownPartition, UnknownTopic
-from flyq.model.messages.backup import ExportedTopic
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 
 
 class BackupRun:
@@ -31,14 +31,20 @@ class BackupRun:
         self._losses: list[str] = []
         self.warnings: list[str] = []
 
-    async def run(self, now_ms: int) -> Manifest:
-        """Raises `FlyqError` or `OSError`, and leaves the previous backup valid then."""
+    async def validate(self) -> ClusterMetadata:
+        """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
+        self._directory.check_destination()
         metadata = await self._remote.metadata()
         if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
             raise ForeignFolder(
                 f"{self._directory.path} holds a backup of cluster {self.previous.metadata.cluster_id}, not "
                 f"{metadata.cluster_id}; use another directory"
             )
+        return metadata
+
+    async def run(self, now_ms: int) -> Manifest:
+        """Raises `FlyqError` or `OSError`, and leaves the previous backup valid then."""
+        metadata = await self.validate()
         self._skipped = {topic.name: "its restore is incomplete" for topic in metadata.topics if topic.incomplete}
         self._directory.remove_unused()
         try:

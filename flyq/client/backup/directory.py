@@ -53,9 +53,7 @@ class BackupDirectory(PrivateDirectory):
         try:
             if write:
                 self.create()
-                names = {name for name in self.names() if name != "lost+found" and not name.startswith(".")}
-                if names and not names & {_LOCK, MANIFEST}:
-                    raise ForeignFolder(f"{self.path} is not empty and is not a backup; use a new directory")
+                self.check_destination()
             with self.lock(_LOCK, exclusive=write):
                 yield
         except BlockingIOError:
@@ -65,6 +63,12 @@ class BackupDirectory(PrivateDirectory):
         except OSError as error:
             kind = StorageFull if error.errno in NO_ROOM else StorageFailed
             raise kind(f"{error.filename or self.path}: {error.strerror}") from None
+
+    def check_destination(self) -> None:
+        """Raise `ForeignFolder` if the directory holds something other than a backup."""
+        names = {name for name in self.names() if name != "lost+found" and not name.startswith(".")}
+        if names and not names & {_LOCK, MANIFEST}:
+            raise ForeignFolder(f"{self.path} is not empty and is not a backup; use a new directory")
 
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
         """Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""

@@ -41,6 +41,8 @@ async def test_backup_and_restore(tmp_path, monkeypatch):
         await source.admin.create_topics(["orders"])
         await produce(source, range(6))
         await source.admin.delete_records({TopicPartition("orders", 0): 1})
+        assert "orders" in await shell(old, "flyq admin backup create backups/flyq --dry-run")
+        assert not path.parent.exists()
         await back_up(source, path, kill_leader)
         await old.in_sync()
         await produce(source, range(6, 9))
