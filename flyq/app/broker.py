@@ -224,7 +224,7 @@ class Broker:
 
         kafka, listen = self._config.kafka, self._config.listen
         local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
-        settings = KafkaSettings(kafka.auto_create_topics, kafka.num_partitions, local)
+        settings = KafkaSettings(kafka.auto_create_topics, kafka.num_partitions, local, self._config.broker.data_dir)
         tls = None if self._tls is None else self._tls.now
         self._kafka = listener = KafkaListener(KafkaBroker(core, self._config.broker.id, settings), counts, tls)
         await listener.listen(listen.host, kafka.port)

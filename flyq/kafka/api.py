@@ -84,14 +84,21 @@ def api(
     throttled: bool = True,
     pipelined: bool = False,
     errors: Overrides = NO_OVERRIDES,
+    large: bool = False,
 ) -> Api:
-    """Declare an API whose handler takes and returns decoded messages. See `Api` for the arguments."""
+    """Declare an API whose handler takes and returns decoded messages. See `Api` for the arguments.
+
+    `large`: the response can be far larger than the request, so it is encoded in a worker thread.
+    """
 
     def serve(call: Call, reader: Reader) -> Result:
         result = handler(call, decode(request, call.version, call.flexible, reader.data[reader.at :]))
         return later(call, result) if inspect.isawaitable(result) else _encode(call, result, throttled)
 
     async def later(call: Call, result: Awaitable[R]) -> Body:
+        if large:
+            response = _with_throttle(call, await result, throttled)
+            return [await asyncio.to_thread(encode, response, call.version, call.flexible)]
         return _encode(call, await result, throttled)
 
     return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
@@ -123,6 +130,10 @@ def when_replied(result: ServiceResult, respond: Callable[[Reply], Body]) -> Res
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:
+    return [encode(_with_throttle(call, response, throttled), call.version, call.flexible)]
+
+
+def _with_throttle(call: Call, response: Message, throttled: bool) -> Message:
     if throttled and (wait := call.throttle_ms()) and "throttle_time_ms" in response.__struct_fields__:
         response = replace(response, throttle_time_ms=wait)
-    return [encode(response, call.version, call.flexible)]
+    return response

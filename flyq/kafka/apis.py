@@ -5,6 +5,9 @@ from __future__ import annotations
 from flyq.kafka.api import Api, api
 from flyq.kafka.errors import Code
 from flyq.kafka.handlers import (
+    acls,
+    cluster,
+    configs,
     fetch,
     group_admin,
     group_offsets,
@@ -14,6 +17,8 @@ from flyq.kafka.handlers import (
     produce,
     reassignments,
     sasl,
+    topics,
+    users,
 )
 from flyq.kafka.session import Call
 from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
@@ -28,6 +33,11 @@ _FAMILIES: tuple[tuple[Api, ...], ...] = (
     metadata.APIS,
     reassignments.APIS,
     sasl.APIS,
+    topics.APIS,
+    configs.APIS,
+    cluster.APIS,
+    acls.APIS,
+    users.APIS,
 )
 
 

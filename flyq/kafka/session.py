@@ -27,13 +27,13 @@ ENDPOINT = "kafka"
 OPERATIONS = {
     2: Operation.ALL, 3: Operation.READ, 4: Operation.WRITE, 5: Operation.CREATE, 6: Operation.DELETE,
     7: Operation.ALTER, 8: Operation.DESCRIBE, 9: Operation.CLUSTER_ACTION, 10: Operation.DESCRIBE_CONFIGS,
-    11: Operation.ALTER_CONFIGS,
+    11: Operation.ALTER_CONFIGS, 12: Operation.IDEMPOTENT_WRITE,
 }  # fmt: skip
 """By Kafka's ACL operation code."""
 _APPLICABLE = {
     ResourceKind.TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
     ResourceKind.GROUP: (3, 6, 8, 10, 11),
-    ResourceKind.CLUSTER: (5, 7, 8, 9, 10, 11),
+    ResourceKind.CLUSTER: (5, 7, 8, 9, 10, 11, 12),
 }
 _NO_PAYLOAD = memoryview(b"")
 
@@ -46,6 +46,7 @@ class KafkaSettings(NamedTuple):
     auto_create_topics: bool = True
     num_partitions: int = 1
     advertise_local: bool = False
+    data_dir: str = ""
 
 
 class Node(NamedTuple):
@@ -168,14 +169,15 @@ class Call:
 
     def missing_topic(self, name: str) -> Code:
         """Return the error for a topic that does not exist, without revealing that to an unauthorized user."""
-        visible = self._allows(Operation.DESCRIBE, ResourceKind.TOPIC, name)
+        visible = self.allows(Operation.DESCRIBE, ResourceKind.TOPIC, name)
         return Code.UNKNOWN_TOPIC_OR_PARTITION if visible else Code.TOPIC_AUTHORIZATION_FAILED
 
     def authorized_operations(self, kind: ResourceKind, name: str) -> int:
         """Return the operations that the client may perform on a resource, as Kafka's bit field."""
-        return sum(1 << code for code in _APPLICABLE[kind] if self._allows(OPERATIONS[code], kind, name))
+        return sum(1 << code for code in _APPLICABLE[kind] if self.allows(OPERATIONS[code], kind, name))
 
-    def _allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
+    def allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
+        """Look up the ACLs without auditing. Services enforce them."""
         peer = self.peer
         if peer.scopes and not any(covers(scope, operation) for scope in peer.scopes):
             return False

@@ -9,20 +9,15 @@ import contextlib
 from collections.abc import Mapping
 
 from flyq.model.errors import ConfigError, InvalidConfig
+from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS, canonical_config
 from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
 
 _LIMITS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
-_JAVA_LONG_MAX = str(2**63 - 1)  # how Kafka writes "never"
-_UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", _JAVA_LONG_MAX)
+_UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
 _LISTS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
 _CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records")
-_KAFKA_ONLY = {
-    "compression.type": "the producer sets compression (compression= or flyq produce -z)",
-    "message.timestamp.type": "records always keep the producer's timestamp",
-    "unclean.leader.election.enable": "use flyq admin partitions recover to elect a replica that is not in sync",
-}
 
 
 def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
@@ -33,8 +28,8 @@ def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
     """
     rewritten = {}
     for key, text in configs.items():
-        if key in _KAFKA_ONLY:
-            raise InvalidConfig(f"there is no topic configuration {key!r}; {_KAFKA_ONLY[key]}")
+        if (known := KAFKA_ONLY_KEYS.get(key)) and not known.pattern:
+            raise InvalidConfig(f"there is no topic configuration {key!r}; {known.rule}")
         try:
             rewritten[key] = rewrite_value(key, text)
         except ConfigError as error:
@@ -60,9 +55,9 @@ def rewrite_value(key: str, text: str) -> str:
     text = text.strip()
     if key in _LIMITS and text.lower() in _UNLIMITED:
         return str(FOREVER)
-    if text == _JAVA_LONG_MAX and key == "flush.messages":
+    if text == LONG_MAX and key == "flush.messages":
         return str(MAX_FLUSH_MESSAGES)
-    if text == _JAVA_LONG_MAX and key.endswith(".ms"):
+    if text == LONG_MAX and key.endswith(".ms"):
         return str(MAX_DURATION_MS)
     if key.endswith((".ms", ".bytes")):
         return str(_duration_ms(key, text) if key.endswith(".ms") else parse_size(text))

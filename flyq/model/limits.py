@@ -103,6 +103,8 @@ PRODUCER_ID_BLOCK = 1_000
 # -- metadata ---------------------------------------------------------------------------------------------
 MAX_TOPIC_NAME = 249
 """Keeps a partition's directory name, with its number and suffix, under 255 bytes."""
+DEFAULT_REPLICATION_FACTOR = 3
+"""At most: a smaller cluster has as many replicas as brokers."""
 MAX_PARTITIONS_PER_TOPIC = 10_000
 """A topic's metadata must fit in one response page."""
 MAX_COMMAND_BYTES = MIB

@@ -29,9 +29,11 @@ MAX_SCRAM_ITERATIONS = 1_000_000
 """A client refuses more: a false server could keep it busy for ever."""
 
 _USER = re.compile(r"[A-Za-z0-9._@+-]+\Z")
+_ESCAPED = re.compile(r"(?:[!-)+-\[\]-~]|\\x[0-9a-f]{2})+\Z")
 _PATTERNS = {
     "topic": re.compile(r"[A-Za-z0-9._-]+\Z"),
-    "group": re.compile(r"(?:[!-)+-\[\]-~]|\\x[0-9a-f]{2})+\Z"),
+    "group": _ESCAPED,
+    "transactional_id": _ESCAPED,
     "user": _USER,
 }
 """Names by kind; see `resource_name` for groups."""
@@ -50,6 +52,7 @@ class Operation(StrEnum):
     ALTER_CONFIGS = "alter_configs"
     DESCRIBE_CONFIGS = "describe_configs"
     CLUSTER_ACTION = "cluster_action"
+    IDEMPOTENT_WRITE = "idempotent_write"
 
 
 class ResourceKind(StrEnum):
@@ -61,6 +64,7 @@ class ResourceKind(StrEnum):
     GROUP = "group"
     CLUSTER = "cluster"
     USER = "user"
+    TRANSACTIONAL_ID = "transactional_id"
 
 
 class ScramCredential(msgspec.Struct, frozen=True):
@@ -104,6 +108,11 @@ class Acl(msgspec.Struct, frozen=True, order=True):
     pattern: str
     prefix: bool = False
     allow: bool = True
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether it has an operation or a resource kind that clients before feature level 5 cannot decode."""
+        return self.operation is Operation.IDEMPOTENT_WRITE or self.resource_kind is ResourceKind.TRANSACTIONAL_ID
 
     def __str__(self) -> str:
         verb = "allow" if self.allow else "deny"

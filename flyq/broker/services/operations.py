@@ -12,6 +12,7 @@ from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.brokers import AlterBrokerHandler
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
+from flyq.broker.services.admin.resource_configs import DescribeResourceConfigsHandler
 from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
@@ -32,6 +33,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
+from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
@@ -342,6 +344,22 @@ _DECLARED = (
         "delete_offsets", kg.DeleteOffsetsRequest, kg.NamedOffsetsResponse,
         lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).delete,
         acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
+    ),
+    # Administration by Kafka clients
+    ServiceOperation(
+        "describe_resource_configs", ka.DescribeResourceConfigsRequest, ka.DescribeResourceConfigsResponse,
+        lambda d: DescribeResourceConfigsHandler(d.cluster),
+        acl.DESCRIBE_RESOURCE_CONFIGS, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_group_configs", ka.AlterGroupConfigsRequest, o.GroupResult,
+        lambda d: group_admin.AlterGroupHandler(d.cluster, d.groups),
+        acl.on_group(Operation.ALTER_CONFIGS), quotas.RATES, audit.GROUP,
+    ),
+    ServiceOperation(
+        "kafka_elect_leaders", ka.KafkaElectLeadersRequest, c.ElectLeadersResponse,
+        lambda d: partitions.ElectLeadersHandler(d.new_controller()),
+        acl.on_cluster(Operation.ALTER), quotas.RATES, audit.PARTITIONS,
     ),
     # Access control
     ServiceOperation(

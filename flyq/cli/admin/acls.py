@@ -37,6 +37,13 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
     )
     @click.option("--group", "groups", multiple=True, metavar="NAME", help="Consumer group ID or prefix.")
     @click.option("--user", "users", multiple=True, metavar="NAME", help="User name or prefix.")
+    @click.option(
+        "--transactional-id",
+        "transactional_ids",
+        multiple=True,
+        metavar="NAME",
+        help="Kafka transactional ID or prefix.",
+    )
     @click.option("--cluster", "cluster", is_flag=True, help="The cluster resource.")
     @click.option("--everything", is_flag=True, help="All resources. With `-o all`, this defines a superuser.")
     @functools.wraps(function)
@@ -45,6 +52,7 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         topics: Sequence[str],
         groups: Sequence[str],
         users: Sequence[str],
+        transactional_ids: Sequence[str],
         cluster: bool,
         everything: bool,
         **kwargs: Any,
@@ -52,6 +60,7 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         found = [_resource(ResourceKind.TOPIC, text) for text in topics]
         found += [_resource(ResourceKind.GROUP, text) for text in groups]
         found += [_resource(ResourceKind.USER, text) for text in users]
+        found += [_resource(ResourceKind.TRANSACTIONAL_ID, text) for text in transactional_ids]
         found += [Resource(ResourceKind.CLUSTER, CLUSTER)] if cluster else []
         found += [Resource(ResourceKind.ALL, "*")] if everything else []
         if not found:
@@ -71,7 +80,8 @@ operations_option = click.option(
     required=True,
     type=click.Choice(OPERATIONS),
     metavar="OPERATION",
-    help="read, write, create, delete, alter, describe, alter_configs, describe_configs, cluster_action, all.",
+    help="read, write, create, delete, alter, describe, alter_configs, describe_configs, cluster_action, "
+    "idempotent_write, all.",
 )
 
 

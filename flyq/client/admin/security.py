@@ -104,7 +104,9 @@ class SecurityAdmin:
         found: list[Acl] = []
         after: s.AclInfo | None = None
         while True:
-            page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after), s.DescribeAclsResponse)
+            page = await self._executor.read(
+                apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after, True), s.DescribeAclsResponse
+            )
             found += map(_acl, page.acls)
             if not page.more:
                 return found

@@ -44,6 +44,10 @@ Count: TypeAlias = Annotated[int, Meta(ge=-(2**31), le=2**31 - 1)]
 ConfigName: TypeAlias = Annotated[str, Meta(max_length=200)]
 ConfigValue: TypeAlias = Annotated[str, Meta(max_length=MAX_CONFIG_VALUE)]
 Configs: TypeAlias = Annotated[dict[ConfigName, ConfigValue], Meta(max_length=200)]
+Assignment: TypeAlias = Annotated[
+    list[Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]], Meta(max_length=MAX_PARTITIONS_PER_TOPIC)
+]
+"""The replicas of each new partition, instead of automatic placement. Needs feature level 5."""
 
 
 class CreateTopic(msgspec.Struct, frozen=True, tag="create-topic", forbid_unknown_fields=True):
@@ -54,6 +58,7 @@ class CreateTopic(msgspec.Struct, frozen=True, tag="create-topic", forbid_unknow
     replication_factor: Count
     configs: Configs = {}
     time_ms: TimeMs = 0
+    replicas: Assignment | msgspec.UnsetType = msgspec.UNSET
 
 
 class DeleteTopic(msgspec.Struct, frozen=True, tag="delete-topic", forbid_unknown_fields=True, omit_defaults=True):
@@ -78,6 +83,7 @@ class AddPartitions(msgspec.Struct, frozen=True, tag="add-partitions", forbid_un
     topic_id: TopicId
     count_total: Count
     expected_count: Annotated[int, Meta(ge=1, le=MAX_PARTITIONS_PER_TOPIC)]
+    replicas: Assignment | msgspec.UnsetType = msgspec.UNSET
 
 
 class BrokerEndpoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

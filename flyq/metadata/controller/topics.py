@@ -20,12 +20,13 @@ from flyq.model.errors import (
     InternalTopic,
     InvalidPartitions,
     InvalidReplicationFactor,
+    InvalidRequest,
     MetadataConflict,
     NotEnoughBrokers,
     TopicExists,
     UnknownTopicId,
 )
-from flyq.model.feature_levels import RESTORE_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, RESTORE_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_topic_name, is_internal
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
@@ -53,6 +54,8 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     empty = TopicState(name, index, configs, (), command.time_ms)
     ring = image.assignable
     replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
+    if command.replicas is not msgspec.UNSET:
+        replicas = _assigned(image, command.replicas, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
     offsets = topic_created(image, index, topic)
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
@@ -62,7 +65,7 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
     configs = dict(command.configs)
     allowed = (RESTORED_FROM, RESTORE_INCOMPLETE) if image.feature_level >= RESTORE_LEVEL else ()
     markers = {key: configs.pop(key) for key in allowed if key in configs}
-    return dict(sorted((checked_configs(configs) | markers).items()))
+    return dict(sorted((checked_configs(configs, image.feature_level >= KAFKA_LEVEL) | markers).items()))
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
@@ -74,7 +77,7 @@ def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Deci
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
     """Compare-and-set; a changed min.insync.replicas settles every partition in the same command (M5)."""
     topic = _living(image, command.topic_id)
-    configs = altered_configs(topic.configs, command, f"topic {topic.name!r}")
+    configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level >= KAFKA_LEVEL)
     if configs == topic.configs:
         return (), Reply({"configs": configs})
     records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]
@@ -103,9 +106,25 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
         )
     first = place_behind(brokers, topic.partitions[-1].replicas[0], image.partition_count)
     replicas = place(brokers, first, command.count_total - count, topic.replication_factor)
+    if command.replicas is not msgspec.UNSET:
+        replicas = _assigned(image, command.replicas, command.count_total - count, topic.replication_factor)
     partitions = _new_partitions(image, topic, count, replicas)
     offsets = partitions_added(image, index, topic, command.count_total)
     return (PartitionsAdded(topic.topic_id, partitions), *offsets), Reply({"partitions": command.count_total})
+
+
+def _assigned(image: MetadataImage, assignment: list[list[int]], count: int, factor: int) -> list[tuple[int, ...]]:
+    if image.feature_level < KAFKA_LEVEL:
+        raise InvalidRequest(f"replica assignments need feature level {KAFKA_LEVEL}; upgrade all brokers first")
+    if len(assignment) != count:
+        raise InvalidReplicationFactor(f"{count} partitions are added, but {len(assignment)} are assigned")
+    assignable = {broker.broker_id for broker in image.assignable}
+    for replicas in assignment:
+        if not len(replicas) == len(assignable.intersection(replicas)) == factor:
+            raise InvalidReplicationFactor(
+                f"each partition needs {factor} distinct brokers out of {sorted(assignable)}, not {replicas[:20]}"
+            )
+    return [tuple(replicas) for replicas in assignment]
 
 
 def _new_partitions(

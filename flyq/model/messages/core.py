@@ -194,10 +194,11 @@ class TopicsResponse(Message):
 
 
 class DeleteTopicsRequest(Message):
-    """Answered when no broker serves the topics any more."""
+    """Answered when no broker serves the topics any more. A topic in `ids` is deleted only if it has that id."""
 
     topics: Names
     timeout_ms: Millis = 30_000
+    ids: Annotated[dict[Name, Id], Meta(max_length=MAX_TOPICS_PER_REQUEST)] = field(default_factory=dict)
 
 
 class TopicAlteration(Message):

@@ -164,9 +164,10 @@ class AclInfo(Message):
 
 
 class DescribeAclsRequest(Message):
-    """In pages: `after` is the last rule of the answer before."""
+    """In pages: `after` is the last rule of the answer before. `extended`: include rules that are `Acl.is_extended`."""
 
     after: AclInfo | None = None
+    extended: bool = False
 
 
 class DescribeAclsResponse(Message):

@@ -53,7 +53,11 @@ class ChannelBinding(NamedTuple):
 def make_credential(password: str, salt: bytes, iterations: int = SCRAM_ITERATIONS) -> ScramCredential:
     """What is stored of a password; takes milliseconds of CPU. `salt`: 16 random bytes. Raises `UsageError` for a
     password that SASLprep forbids."""
-    salted = _salted(password, salt, iterations)
+    return salted_credential(_salted(password, salt, iterations), salt, iterations)
+
+
+def salted_credential(salted: bytes, salt: bytes, iterations: int) -> ScramCredential:
+    """Derive the stored credential from RFC 5802's SaltedPassword."""
     stored = hashlib.sha256(_mac(salted, b"Client Key")).digest()
     return ScramCredential(salt, iterations, stored, _mac(salted, b"Server Key"))
 

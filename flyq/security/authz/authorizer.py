@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from flyq.model.security import ANONYMOUS, Acl, Operation, ResourceKind, SecurityView
+from flyq.model.security import ANONYMOUS, CLUSTER, Acl, Operation, ResourceKind, SecurityView
 
 MAX_REMEMBERED = 50_000
 """Answers that are kept; names come from requests, so their number has a bound. Some 150 bytes each."""
@@ -49,6 +49,8 @@ def decide(view: SecurityView, principal: str, operation: Operation, kind: Resou
                 return Decision(False, rule, f"matched ACL: {rule}")
         elif allowing is None and covers(rule.operation, operation):
             allowing = rule
+    if allowing is None and (operation, kind) == (Operation.CREATE, ResourceKind.TOPIC):
+        allowing = _cluster_wide(view, principal, Operation.CREATE)
     if allowing is not None:
         return Decision(True, allowing, f"matched ACL: {allowing}")
     return Decision(False, None, f"no ACL allows {principal} {operation} on {kind} {name}")
@@ -62,7 +64,17 @@ def may_somewhere(view: SecurityView, principal: str, operation: Operation, kind
     rules = view.rules(principal, kind)
     if any(not r.allow and r.operation in (operation, Operation.ALL) and _is_about_all(r) for r in rules):
         return False
+    writes = (operation, kind) == (Operation.WRITE, ResourceKind.TOPIC)
+    if writes and _cluster_wide(view, principal, Operation.IDEMPOTENT_WRITE):
+        return True
     return any(r.allow and covers(r.operation, operation) for r in rules)
+
+
+def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> Acl | None:
+    """Return the cluster ACL that Kafka accepts in place of a topic ACL. `all` on the cluster does not count."""
+    if not decide(view, principal, operation, ResourceKind.CLUSTER, CLUSTER).allowed:
+        return None
+    return next((rule for rule in view.rules(principal, ResourceKind.CLUSTER) if rule.operation is operation), None)
 
 
 class Authorizer:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
+from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
@@ -152,6 +153,13 @@ SUPERUSER = Permission(
 EXPORT_RECORDS = Permission(
     lambda message: ((Operation.READ, ResourceKind.TOPIC, message.topic_id), (Operation.ALL, ResourceKind.ALL, "*"))
 )
+
+
+def _configured(resource: ConfigResource) -> Iterable[Need]:
+    name = resource_name(resource.name.encode()) if resource.kind is ResourceKind.GROUP else resource.name
+    return ((Operation.DESCRIBE_CONFIGS, resource.kind, name),)
+
+
 FILTERED_BY_HANDLER = Permission()
 """For listings whose handler omits what `RequestAuthorizer.can_describe` denies."""
 WRITE_ANY_TOPIC = Permission(somewhere=(Operation.WRITE, ResourceKind.TOPIC))
@@ -162,6 +170,9 @@ ALTER_TOPICS = per_topic(_altered, lambda topic: topic.name)
 GROUP_MEMBER = Permission(_member)
 COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
 RESET_OFFSETS = Permission(_resetting)
+DESCRIBE_RESOURCE_CONFIGS = Permission(
+    each=PerItem("resources", "resources", _configured, lambda item, fields: ResourceConfigs(**fields))
+)
 ALTER_USERS = Permission(
     each=PerItem("users", "users", _changed_user, lambda item, fields: s.UserResult(name=item.name, **fields))
 )
@@ -172,7 +183,7 @@ ALTER_TOKENS = Permission(
 )
 
 ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
-    ResourceKind.ALL: frozenset(Operation),
+    ResourceKind.ALL: frozenset(Operation) - {Operation.IDEMPOTENT_WRITE},
     ResourceKind.TOPIC: frozenset(
         (
             Operation.ALL, Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE, Operation.ALTER,
@@ -192,4 +203,11 @@ ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
         (Operation.ALL, Operation.CREATE, Operation.ALTER, Operation.DELETE, Operation.DESCRIBE)
     ),
 }  # fmt: skip
-"""What permissions can require. An ACL for anything else would have no effect."""
+"""What native APIs can require."""
+KAFKA_ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
+    ResourceKind.TOPIC: frozenset((Operation.DESCRIBE_CONFIGS,)),
+    ResourceKind.GROUP: frozenset((Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)),
+    ResourceKind.CLUSTER: frozenset((Operation.CREATE, Operation.IDEMPOTENT_WRITE)),
+    ResourceKind.TRANSACTIONAL_ID: frozenset((Operation.ALL, Operation.WRITE, Operation.DESCRIBE)),
+}
+"""The further ACLs that Kafka has. They need feature level 5. Any other ACL would have no effect."""

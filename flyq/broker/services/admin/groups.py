@@ -21,6 +21,7 @@ from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import Generation
+from flyq.model.messages.kafka_admin import AlterGroupConfigsRequest
 from flyq.model.messages.offset import (
     AlterGroupRequest,
     DeleteGroupsRequest,
@@ -217,7 +218,8 @@ class AlterGroupHandler:
             normalize_group_config(message.set_configs),
             list(message.remove_configs),
         )
-        await _do(self._proposer, command, asyncio.get_running_loop().time() + message.timeout_ms / 1000, False)
+        dry_run = isinstance(message, AlterGroupConfigsRequest) and message.validate_only
+        await _do(self._proposer, command, asyncio.get_running_loop().time() + message.timeout_ms / 1000, dry_run)
         return Reply(GroupResult(group=message.group))
 
 

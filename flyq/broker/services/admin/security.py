@@ -32,7 +32,7 @@ from flyq.metadata.commands.security_commands import (
 )
 from flyq.metadata.controller.security import super_users
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
-from flyq.model.feature_levels import SECURITY_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL
 from flyq.model.messages import security as s
 from flyq.model.messages.core import error_fields
 from flyq.model.nearest import did_you_mean
@@ -45,13 +45,14 @@ from flyq.model.security import (
     QUOTA_LIMITS,
     USER_PREFIX,
     Acl,
+    Operation,
     ResourceKind,
     SecurityView,
     check_principal,
     user_principal,
 )
 from flyq.security.authz.authorizer import decide
-from flyq.security.authz.permissions import ACL_OPERATIONS
+from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 
 PAGE = 1_000
 """Users, tokens, rules or quotas of one answer: a kilobyte each at most."""
@@ -130,10 +131,11 @@ class SecurityHandlers:
     def describe_acls(self, request: ServiceRequest) -> Reply:
         """Raises nothing."""
         view = self._controller.view
-        after = cast(s.DescribeAclsRequest, request.message).after
-        start = 0 if after is None else bisect_right(view.acls, _acl(after))
-        page = view.acls[start : start + PAGE]
-        return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE < len(view.acls)))
+        message = cast(s.DescribeAclsRequest, request.message)
+        acls = [acl for acl in view.acls if message.extended or not acl.is_extended]
+        start = 0 if message.after is None else bisect_right(acls, _acl(message.after))
+        page = acls[start : start + PAGE]
+        return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE < len(acls)))
 
     async def alter_acls(self, request: ServiceRequest) -> Reply:
         """Raises as `SecurityController.change_acls`."""
@@ -231,6 +233,8 @@ class SecurityController:
     async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
         """Raises `UnknownToken` for one of another user, too: who may change it is judged by the user named; and
         `InvalidRequest` for a note that cannot be kept."""
+        if Operation.IDEMPOTENT_WRITE in (change.scopes or ()):
+            raise InvalidRequest("idempotent_write is not a token scope; use write")
         if change.note is not None and not (change.note.isascii() and (change.note + " ").isprintable()):
             raise InvalidRequest("a token's note must be one line of printable ASCII")
         if change.change is s.Change.CREATE:
@@ -262,15 +266,20 @@ class SecurityController:
     async def change_acls(self, change: s.AlterAclsRequest, asker: str, deadline: float) -> s.AlterAclsResponse:
         """Raises `InvalidName`, and `NotAuthorized` for who would lock himself out by switching access control on."""
         for acl in change.add:
-            if acl.operation not in ACL_OPERATIONS[acl.resource_kind]:
-                known = ", ".join(sorted(ACL_OPERATIONS[acl.resource_kind]))
+            valid = {*ACL_OPERATIONS.get(acl.resource_kind, ()), *KAFKA_ACL_OPERATIONS.get(acl.resource_kind, ())}
+            if acl.operation not in valid:
+                known = ", ".join(sorted(valid))
                 raise InvalidRequest(
                     f"{acl.operation} does not apply to {acl.resource_kind}; valid operations: {known}"
                 )
         reply: dict[str, Any] = {}
         if change.add or change.remove:
             command = AlterAcls([_entry(acl) for acl in change.add], [_entry(acl) for acl in change.remove])
-            reply = await self._propose(command, deadline, change.validate_only)
+            kafka = any(acl.operation in KAFKA_ACL_OPERATIONS.get(acl.resource_kind, ()) for acl in change.add)
+            level = KAFKA_LEVEL if kafka or any(_acl(acl).is_extended for acl in change.remove) else SECURITY_LEVEL
+            reply = await self._propose(command, deadline, change.validate_only, level)
+        elif change.validate_only:
+            await self._proposer.refresh(deadline)
         if change.enabled is not None:
             if change.enabled and asker not in super_users(self.view):
                 raise NotAuthorized(
@@ -293,12 +302,14 @@ class SecurityController:
         limits: dict[str, int] = (await self._propose(command, deadline, change.validate_only))["limits"]
         return limits
 
-    async def _propose(self, command: Command, deadline: float, dry_run: bool) -> dict[str, Any]:
+    async def _propose(
+        self, command: Command, deadline: float, dry_run: bool, level: int = SECURITY_LEVEL
+    ) -> dict[str, Any]:
         """M9: the first of these commands raises the feature level, and none before it: who never uses them can go back
         to an older version."""
         if dry_run:
             await self._proposer.refresh(deadline)
-        first = SetFeatureLevel(SECURITY_LEVEL) if self._context.image().feature_level < SECURITY_LEVEL else None
+        first = SetFeatureLevel(level) if self._context.image().feature_level < level else None
         if dry_run:
             return self._proposer.try_out(command, after=first)
         if first is not None:

@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar, cast
 
+from msgspec import UNSET
+
 from flyq.broker.services.admin.serving_wait import ServingWait
 from flyq.broker.services.context import ClusterContext, Partitions
 from flyq.broker.services.proposer import Proposer
@@ -19,6 +21,7 @@ from flyq.metadata.commands.commands import (
     Command,
     CreateTopic,
     DeleteTopic,
+    SetFeatureLevel,
 )
 from flyq.metadata.image.image import TopicState
 from flyq.model.config_input import normalize_config
@@ -27,8 +30,11 @@ from flyq.model.errors import (
     InvalidConfig,
     InvalidRequest,
     UnknownTopic,
+    UnknownTopicId,
 )
-from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
+from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, split_kafka_only
+from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.core import (
     AlterTopicsRequest,
     CreateTopicsRequest,
@@ -39,6 +45,7 @@ from flyq.model.messages.core import (
     TopicsResponse,
     error_fields,
 )
+from flyq.model.messages.kafka_admin import KafkaAlteration, KafkaNewTopic
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.model.registry import Registry
 from flyq.model.request import Reply, ServiceRequest
@@ -49,8 +56,6 @@ from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
 from flyq.storage.segment.retention import RETENTION_STRATEGIES
 
 T = TypeVar("T")
-DEFAULT_REPLICATION_FACTOR = 3
-"""At most: a smaller cluster has as many replicas as brokers."""
 
 PARTITIONERS: Registry[str] = Registry("partitioner")
 """Partitioners run in clients; the broker knows their names, so that a topic cannot ask for one that does not exist."""
@@ -107,7 +112,11 @@ class DeleteTopicsHandler(_AdminHandler):
         """Raises nothing; see `_each`."""
         message = cast(DeleteTopicsRequest, request.message)
         deadline = _deadline(message.timeout_ms)
-        return await self._each(message.topics, lambda name: name, lambda name: self._controller.delete(name, deadline))
+        return await self._each(
+            message.topics,
+            lambda name: name,
+            lambda name: self._controller.delete(name, deadline, message.ids.get(name)),
+        )
 
 
 class AlterTopicsHandler(_AdminHandler):
@@ -181,26 +190,33 @@ class TopicController:
         """Make a topic; returns when all its partitions can be written, wherever they are led (M7)."""
         image = self._context.image()
         check_topic_name(wanted.name)
-        configs = normalize_config(wanted.configs)
+        configs, replicas = _checked(wanted, wanted.configs)
         check_strategies(configs, wanted.partitions)
         command = CreateTopic(
             name=wanted.name,
             partitions=wanted.partitions,
-            replication_factor=wanted.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.brokers)),
+            replication_factor=wanted.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.assignable)),
             configs={**configs, **(markers or {})},
             time_ms=self._context.wall_ms(),
+            replicas=replicas or UNSET,
         )
+        level = self._missing_level(configs, replicas)
+        if dry_run or level or replicas:
+            self._proposer.try_out(command, after=level)
         if dry_run:
-            self._proposer.try_out(command)
             return Change(0, wanted.partitions)
+        if level:
+            await self._proposer.propose(level, deadline=deadline)
         reply = await self._proposer.propose(command, deadline=deadline)
         change = Change(reply["topic_id"], reply["partitions"])
         await self._serving.wait(change.topic_id, change.partitions, deadline)
         return change
 
-    async def delete(self, name: str, deadline: float) -> Change:
+    async def delete(self, name: str, deadline: float, topic_id: int | None = None) -> Change:
         """Delete a topic; returns when its partitions are no longer served here."""
         topic = await self._changeable(name, deadline)
+        if topic_id not in (None, topic.topic_id):
+            raise UnknownTopicId(f"there is no topic with id {topic_id}")
         await self._proposer.propose(DeleteTopic(topic.topic_id, self._context.wall_ms()), deadline=deadline)
         ids = [p.id for p in topic.partitions]
         await self._partitions.wait_until_gone(ids, _left(deadline))
@@ -214,25 +230,33 @@ class TopicController:
         if RESTORED_FROM in wanted.remove_configs or RESTORE_INCOMPLETE in wanted.remove_configs:
             raise InvalidConfig("restore markers cannot be removed; complete the restore or delete the topic")
         count = wanted.partitions or len(topic.partitions)
-        configs = normalize_config(wanted.set_configs)
+        configs, replicas = _checked(wanted, wanted.set_configs)
         check_strategies(configs, count)
         commands: list[Command] = []
         if wanted.partitions:
-            commands.append(AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions)))
+            commands.append(AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions), replicas or UNSET))
         if wanted.set_configs or wanted.remove_configs:
-            commands.append(AlterTopicConfigs(topic.topic_id, configs, list(wanted.remove_configs)))
+            # Below their feature level, Kafka-only keys are neither set nor known.
+            unknown = KAFKA_ONLY_KEYS if self._context.image().feature_level < KAFKA_LEVEL else ()
+            removed = [key for key in wanted.remove_configs if key not in unknown]
+            commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
         if not commands:
             raise InvalidRequest(f"nothing to change for topic {wanted.name!r}")
+        level = self._missing_level(configs, replicas)
         for command in commands:
-            self._proposer.try_out(command)
+            self._proposer.try_out(command, after=level)
         if not dry_run:
-            for command in commands:
+            for command in [level, *commands] if level else commands:
                 await self._proposer.propose(command, deadline=deadline)
             await self._partitions.wait_applied(_left(deadline))
             await self._serving.wait(topic.topic_id, count, deadline)
         return Change(topic.topic_id, count)
 
     # -- parts --------------------------------------------------------------------------------------------
+
+    def _missing_level(self, configs: Mapping[str, str], replicas: list[list[int]]) -> SetFeatureLevel | None:
+        needed = replicas or not KAFKA_ONLY_KEYS.keys().isdisjoint(configs)
+        return SetFeatureLevel(KAFKA_LEVEL) if needed and self._context.image().feature_level < KAFKA_LEVEL else None
 
     async def _changeable(self, name: str, deadline: float) -> TopicState:
         """The topic, also when another broker was told of it a moment ago."""
@@ -245,6 +269,14 @@ class TopicController:
         if topic is None:
             raise UnknownTopic(f"there is no topic {name!r}")
         return topic
+
+
+def _checked(wanted: NewTopic | TopicAlteration, configs: Mapping[str, str]) -> tuple[dict[str, str], list[list[int]]]:
+    """Return the canonical configuration and the replica assignment, if any."""
+    if not isinstance(wanted, KafkaNewTopic | KafkaAlteration):
+        return normalize_config(configs), []
+    own, kafka_only = split_kafka_only(configs)
+    return normalize_config(own) | kafka_only, wanted.replicas
 
 
 def _left(deadline: float) -> float:

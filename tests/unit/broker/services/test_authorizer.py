@@ -192,8 +192,8 @@ def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None
 
 
 def test_every_api_says_what_it_needs() -> None:
-    # The Kafka group operations have their own cases in tests/integration/kafka/test_group_acls.py.
-    native = {request for request in OPERATIONS if not request.__module__.endswith(".kafka_group")}
+    # The Kafka operations have their own cases in tests/integration/kafka/test_group_acls.py.
+    native = {request for request in OPERATIONS if ".kafka_" not in request.__module__}
     assert native == {api.request for api in APIS.values() if api not in OPEN}
     assert {*CASES, *OPEN, *TO_ALL_USERS} == set(APIS.values())
 

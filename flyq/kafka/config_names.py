@@ -1,0 +1,77 @@
+"""FlyQ's settings under Kafka's names, sources and types."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from flyq.kafka.tables.configs import ConfigEntry, Synonym
+from flyq.metadata.image.group_configs import HEARTBEAT_MS, SESSION_MS
+from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, LONG_MAX
+from flyq.model.messages.core import ConfigValue
+from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS
+
+TOPIC, BROKER, GROUP = 2, 4, 32
+"""Resource types."""
+
+_BROKER_NAMES = {
+    "cleanup.policy": "log.cleanup.policy",
+    "delete.retention.ms": "log.cleaner.delete.retention.ms",
+    "file.delete.delay.ms": "log.segment.delete.delay.ms",
+    "flush.messages": "log.flush.interval.messages",
+    "flush.ms": "log.flush.interval.ms",
+    "index.interval.bytes": "log.index.interval.bytes",
+    "max.compaction.lag.ms": "log.cleaner.max.compaction.lag.ms",
+    "max.message.bytes": "message.max.bytes",
+    "min.cleanable.dirty.ratio": "log.cleaner.min.cleanable.ratio",
+    "min.compaction.lag.ms": "log.cleaner.min.compaction.lag.ms",
+    "min.insync.replicas": "min.insync.replicas",
+    "retention.bytes": "log.retention.bytes",
+    "retention.ms": "log.retention.ms",
+    "segment.bytes": "log.segment.bytes",
+    "segment.ms": "log.roll.ms",
+}
+KAFKA_NAMES = {
+    TOPIC: {key: key for key in (*_BROKER_NAMES, *KAFKA_ONLY_KEYS)},
+    BROKER: _BROKER_NAMES,
+    GROUP: {key: f"consumer.{key}" for key in (SESSION_MS, HEARTBEAT_MS)},
+}
+"""By resource type and FlyQ's key. Settings that Kafka lacks are not listed, and keep their names."""
+FLYQ_KEYS = {kind: {name: key for key, name in names.items()} for kind, names in KAFKA_NAMES.items()}
+LISTS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "validators"} | {
+    key for key in KAFKA_ONLY_KEYS if key.endswith(".replicas")
+}
+
+_SOURCES = {"topic": 1, "cluster": 3, "broker": 4, "default": 5, "group": 8}
+_BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
+_TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LISTS, _LIST)
+_LONG_SUFFIXES = (".ms", ".messages", "retention.bytes", "unflushed.bytes")
+_NEVER = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
+_KAFKA_DEFAULTS = {key: ConfigValue(known.default, "default") for key, known in KAFKA_ONLY_KEYS.items()}
+
+
+def config_entries(
+    resource_type: int, configs: Mapping[str, ConfigValue], *, synonyms: bool = False, documentation: bool = False
+) -> list[ConfigEntry]:
+    """Translate a resource's settings. The only synonym of a setting is the one that takes effect."""
+    entries = []
+    for key, config in ({**_KAFKA_DEFAULTS, **configs} if resource_type == TOPIC else configs).items():
+        name, source = KAFKA_NAMES[resource_type].get(key, key), _SOURCES[config.origin]
+        never = _NEVER.get(key, MAX_DURATION_MS if key.endswith(".ms") else LONG_MAX)
+        value = LONG_MAX if config.value == str(never) else config.value
+        entry = ConfigEntry(name, value, config_source=source, config_type=_type(key, value))
+        if synonyms:
+            entry.synonyms = [
+                Synonym(name if config.origin == "topic" else _BROKER_NAMES.get(key, name), value, source)
+            ]
+        if documentation and key in TOPIC_CONFIG_KEYS:
+            entry.documentation = TOPIC_CONFIG_KEYS[key].meaning
+        entries.append(entry)
+    return entries
+
+
+def _type(key: str, value: str) -> int:
+    if key in _TYPES:
+        return _TYPES[key]
+    if value.lstrip("-").isdecimal():
+        return _LONG if key.endswith(_LONG_SUFFIXES) else _INT
+    return _BOOLEAN if value in ("true", "false") else _STRING

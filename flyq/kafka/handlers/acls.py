@@ -1,0 +1,107 @@
+"""DescribeAcls, CreateAcls and DeleteAcls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec.structs import astuple
+
+from flyq.kafka.acl_bindings import matches, to_acl, to_binding
+from flyq.kafka.api import api
+from flyq.kafka.errors import Code, Overrides
+from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, Outcome, report
+from flyq.kafka.session import Call
+from flyq.kafka.tables import acls as t
+from flyq.model import errors as e
+from flyq.model.limits import MAX_ACLS
+from flyq.model.messages import security as s
+
+_ERRORS: Overrides = {**CLUSTER_ERRORS, e.InvalidName: Code.INVALID_REQUEST}
+_AUTHORIZE = s.AlterAclsRequest(validate_only=True)
+"""Changes nothing, but needs the permission to alter ACLs, and brings the broker's metadata up to date."""
+
+
+async def _existing(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
+    found, after = [], None
+    while True:
+        page = await call.run(s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
+        found += [(acl, binding) for acl in page.acls if (binding := to_binding(acl))]
+        if not page.more:
+            return found
+        after = page.acls[-1]
+        await asyncio.sleep(0)
+
+
+async def describe(call: Call, request: t.AclFilter) -> t.DescribeAclsResponse:
+    resources: dict[tuple[int, str, int], list[t.AclEntry]] = {}
+    for _, one in await _existing(call):
+        if matches(request, one):
+            entry = t.AclEntry(one.principal, one.host, one.operation, one.permission_type)
+            resources.setdefault((one.resource_type, one.resource_name, one.resource_pattern_type), []).append(entry)
+    return t.DescribeAclsResponse(resources=[t.ResourceAcls(*key, acls) for key, acls in resources.items()])
+
+
+async def create(call: Call, request: t.CreateAclsRequest) -> t.CreateAclsResponse:
+    results, entries = [t.CreatedAcl() for _ in request.creations], []
+    try:
+        await call.run(_AUTHORIZE, s.AlterAclsResponse)
+    except e.FlyqError as error:
+        _report_all(results, error)
+        return t.CreateAclsResponse(0, results)
+    for binding, result in zip(request.creations, results, strict=True):
+        try:
+            entries.append((to_acl(binding), result))
+        except e.FlyqError as error:
+            report(result, error)
+    await _apply(call, entries, add=True)
+    return t.CreateAclsResponse(0, results)
+
+
+async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsResponse:
+    results = [t.FilterResult() for _ in request.filters]
+    entries: list[tuple[s.AclInfo, t.DeletedAcl]] = []
+    try:
+        await call.run(_AUTHORIZE, s.AlterAclsResponse)
+        existing = await _existing(call)
+    except e.FlyqError as error:
+        _report_all(results, error)
+        return t.DeleteAclsResponse(0, results)
+    for wanted, result in zip(request.filters, results, strict=True):
+        if len(entries) > MAX_ACLS:  # bounds the response to overlapping filters
+            report(result, e.InvalidRequest(f"the preceding filters already have more than {MAX_ACLS} matches"))
+            continue
+        found = [(acl, t.DeletedAcl(0, None, *astuple(one))) for acl, one in existing if matches(wanted, one)]
+        result.matching_acls = [deleted for _, deleted in found]
+        entries += found
+        await asyncio.sleep(0)
+    await _apply(call, entries, add=False)
+    return t.DeleteAclsResponse(0, results)
+
+
+async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, add: bool) -> None:
+    """Kafka decides each ACL on its own, but the service is all or nothing, so a rejected batch is split."""
+    acls = [acl for acl, _ in entries]
+    if not acls:
+        return
+    try:
+        await call.run(s.AlterAclsRequest(acls) if add else s.AlterAclsRequest(remove=acls), s.AlterAclsResponse)
+    except e.FlyqError as error:
+        await asyncio.sleep(0)
+        if len(entries) > 1 and isinstance(error, e.InvalidRequest | e.InvalidName):
+            await _apply(call, entries[: len(entries) // 2], add=add)
+            await _apply(call, entries[len(entries) // 2 :], add=add)
+        else:
+            _report_all([result for _, result in entries], error)
+
+
+def _report_all(results: Sequence[Outcome], error: e.FlyqError) -> None:
+    for result in results:
+        report(result, error, _ERRORS)
+
+
+APIS = (
+    api(29, "DescribeAcls", (1, 3), 2, t.AclFilter, t.DescribeAclsResponse, describe, errors=_ERRORS, large=True),
+    api(30, "CreateAcls", (1, 3), 2, t.CreateAclsRequest, t.CreateAclsResponse, create),
+    api(31, "DeleteAcls", (1, 3), 2, t.DeleteAclsRequest, t.DeleteAclsResponse, delete, large=True),
+)

@@ -1,0 +1,61 @@
+"""Helpers for admin APIs that have one result per item."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
+from typing import Protocol, TypeVar
+
+from flyq.kafka.errors import NO_OVERRIDES, Code, Overrides, kafka_code
+from flyq.model import errors as e
+from flyq.model.messages.core import Result, error_fields
+
+T = TypeVar("T")
+K = TypeVar("K", bound=Hashable)
+R = TypeVar("R", bound=Result)
+
+RETRY: Overrides = dict.fromkeys((e.BrokerShuttingDown, e.NotReady, e.NotLeader), Code.REQUEST_TIMED_OUT)
+"""For requests that any broker serves, where "not leader" would mislead."""
+CLUSTER_ERRORS: Overrides = {**RETRY, e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED}
+_CHUNK = 100
+"""Within the limits of every service request, and quick enough for one turn of the event loop."""
+
+
+class Outcome(Protocol):
+    error_code: int
+    error_message: str | None
+
+
+def fail(outcome: Outcome, code: Code, message: str) -> None:
+    outcome.error_code, outcome.error_message = code, message[:4000]
+
+
+def report(outcome: Outcome, result: Result | e.FlyqError, overrides: Overrides = NO_OVERRIDES) -> None:
+    """Copy a service's error, if there is one."""
+    if code := kafka_code(result.error if isinstance(result, Result) else result, overrides):
+        fail(outcome, code, result.message)
+
+
+def duplicates(keys: Iterable[K]) -> set[K]:
+    return {key for key, count in Counter(keys).items() if count > 1}
+
+
+async def in_chunks(
+    items: Sequence[T], run: Callable[[list[T], int], Awaitable[Sequence[R]]], result: type[R], timeout_ms: int = 0
+) -> AsyncIterator[tuple[T, R]]:
+    """Yield each item with its result. `run` gets a chunk and the milliseconds left; its error fails that chunk."""
+    now = asyncio.get_running_loop().time
+    # Clients send 0 to skip waiting for the result, but still expect the change.
+    deadline = now() + (min(max(timeout_ms / 1000, 1), 300) if timeout_ms > 0 else 30)
+    for at in range(0, len(items), _CHUNK):
+        chunk = list(items[at : at + _CHUNK])
+        try:
+            if now() >= deadline:
+                raise e.RequestTimedOut("the timeout expired before this item was processed")
+            results = await run(chunk, max(1, int((deadline - now()) * 1000)))
+        except e.FlyqError as error:
+            results = [result(**error_fields(error))] * len(chunk)
+        for pair in zip(chunk, results, strict=True):
+            yield pair
+        await asyncio.sleep(0)

@@ -1,0 +1,179 @@
+"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs, for topics, brokers and groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from flyq.kafka.api import api
+from flyq.kafka.config_names import BROKER, FLYQ_KEYS, GROUP, KAFKA_NAMES, LISTS, TOPIC, config_entries
+from flyq.kafka.errors import Code, Overrides
+from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, RETRY, duplicates, in_chunks, report
+from flyq.kafka.session import Call
+from flyq.kafka.tables import configs as t
+from flyq.model import errors as e
+from flyq.model.limits import DEFAULT_REPLICATION_FACTOR
+from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
+from flyq.model.messages import kafka_admin as ka
+from flyq.model.messages.offset import GroupResult
+from flyq.model.security import CLUSTER, ResourceKind
+
+_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+_KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
+_ERRORS: dict[int, Overrides] = {
+    TOPIC: RETRY,
+    BROKER: CLUSTER_ERRORS,
+    GROUP: {**RETRY, e.NotAuthorized: Code.GROUP_AUTHORIZATION_FAILED},
+}
+
+
+def _resource(call: Call, resource_type: int, name: str) -> ka.ConfigResource:
+    if resource_type not in _KINDS:
+        raise e.InvalidRequest(f"only topics, brokers and groups have configurations, not type {resource_type}")
+    if resource_type == BROKER and name not in ("", str(call.broker.broker_id)):
+        raise e.InvalidRequest(f"this is broker {call.broker.broker_id}, not {name[:100]!r}")
+    if resource_type == GROUP and not 0 < len(name) <= 255:
+        raise e.InvalidRequest("a group id must have 1 to 255 bytes")
+    return ka.ConfigResource(_KINDS[resource_type], CLUSTER if resource_type == BROKER else name)
+
+
+async def _read(call: Call, resources: list[ka.ConfigResource]) -> list[ka.ResourceConfigs]:
+    return (await call.run(ka.DescribeResourceConfigsRequest(resources), ka.DescribeResourceConfigsResponse)).resources
+
+
+async def describe(call: Call, request: t.DescribeConfigsRequest) -> t.DescribeConfigsResponse:
+    results, wanted = [], []
+    for key, query in {(one.resource_type, one.resource_name): one for one in request.resources}.items():
+        results.append(result := t.DescribedResource(0, None, *key))
+        try:
+            wanted.append((_resource(call, *key), set(query.configuration_keys or ()), result))
+        except e.FlyqError as error:
+            report(result, error)
+    options = {"synonyms": request.include_synonyms, "documentation": request.include_documentation}
+    described = in_chunks(wanted, lambda chunk, _: _read(call, [item[0] for item in chunk]), ka.ResourceConfigs)
+    async for (_, keys, result), found in described:
+        if found.error:
+            report(result, found, _ERRORS[result.resource_type])
+            continue
+        configs, fixed = found.configs, {}
+        if result.resource_type == BROKER and result.resource_name:
+            fixed = _read_only(call)
+        elif result.resource_type == BROKER:
+            configs = {name: config for name, config in configs.items() if config.origin == "cluster"}
+        entries = config_entries(result.resource_type, configs | fixed, **options)
+        result.configs = [entry for entry in entries if not keys or entry.name in keys]
+        for entry in result.configs:
+            entry.read_only = entry.name in fixed
+    return t.DescribeConfigsResponse(0, results)
+
+
+def _read_only(call: Call) -> dict[str, m.ConfigValue]:
+    broker = call.broker
+    values = {
+        "auto.create.topics.enable": str(broker.settings.auto_create_topics).lower(),
+        "broker.id": broker.broker_id,
+        "compression.type": "producer",
+        "default.replication.factor": min(DEFAULT_REPLICATION_FACTOR, len(broker.image.assignable)),
+        "delete.topic.enable": "true",
+        "log.dirs": broker.settings.data_dir,
+        "log.message.timestamp.type": "CreateTime",
+        "node.id": broker.broker_id,
+        "num.partitions": broker.settings.num_partitions,
+        "unclean.leader.election.enable": "false",
+    }
+    return {name: m.ConfigValue(str(value), "broker") for name, value in values.items()}
+
+
+async def replace_all(call: Call, request: t.AlterConfigsRequest) -> t.AlterConfigsResponse:
+    resources = []
+    for one in request.resources:
+        changes = [t.ConfigChange(v.name, _DELETE if v.value is None else _SET, v.value) for v in one.configs]
+        resources.append(t.ResourceChanges(one.resource_type, one.resource_name, changes))
+    return await alter(call, t.IncrementalAlterConfigsRequest(resources, request.validate_only), replace=True)
+
+
+async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: bool = False) -> t.AlterConfigsResponse:
+    """`replace` also resets the settings that are not named, except those that only FlyQ has."""
+    keys = [(one.resource_type, one.resource_name) for one in request.resources]
+    repeated, results = duplicates(keys), []
+    for key, one in dict(zip(keys, request.resources, strict=True)).items():
+        results.append(result := t.AlteredResource(0, None, *key))
+        try:
+            if key in repeated:
+                raise e.InvalidRequest("the request names this resource more than once")
+            await _alter(call, one, replace, request.validate_only)
+        except e.FlyqError as error:
+            report(result, error, _ERRORS.get(one.resource_type, RETRY))
+        await asyncio.sleep(0)  # a refusal may not have yielded, and thousands can follow
+    return t.AlterConfigsResponse(0, results)
+
+
+async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: bool) -> None:
+    kind, name = wanted.resource_type, wanted.resource_name
+    if kind == BROKER and name:
+        # Deleting succeeds, as nothing is set: kafka-reassign-partitions always clears its throttles.
+        if any(change.config_operation != _DELETE for change in wanted.configs):
+            raise e.InvalidConfig("a single broker's settings cannot be altered; alter the default for all brokers")
+        await _current(call, _resource(call, kind, ""))
+        return
+    resource = _resource(call, kind, name)
+    reads = not wanted.configs or any(change.config_operation > _DELETE for change in wanted.configs)
+    values, removed = _changes(kind, wanted.configs, await _current(call, resource) if reads else {})
+    if replace:
+        removed += [key for key in KAFKA_NAMES[kind] if key not in values and key not in removed]
+    if not values and not removed:
+        return
+    if kind == TOPIC:
+        message = m.AlterTopicsRequest([ka.KafkaAlteration(name, values, removed)], validate_only=dry_run)
+        _check((await call.run(message, m.TopicsResponse)).topics[0])
+    elif kind == GROUP:
+        await call.run(ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult)
+    else:
+        await call.run(c.AlterConfigsRequest(values, removed, validate_only=dry_run), c.AlterConfigsResponse)
+
+
+async def _current(call: Call, resource: ka.ConfigResource) -> dict[str, str]:
+    [found] = await _read(call, [resource])
+    _check(found)
+    return {key: config.value for key, config in found.configs.items()}
+
+
+def _check(result: m.Result) -> None:
+    if result.error:
+        raise e.error_from_code(result.error, result.message)
+
+
+def _changes(kind: int, changes: Sequence[t.ConfigChange], current: dict[str, str]) -> tuple[dict[str, str], list[str]]:
+    """Return the values to set and the keys to reset."""
+    keys = [FLYQ_KEYS[kind].get(change.name, change.name) for change in changes]
+    if repeated := duplicates(keys):
+        raise e.InvalidRequest(f"{min(repeated)[:100]} is changed more than once")
+    values, removed = {}, []
+    for key, change in zip(keys, changes, strict=True):
+        operation = change.config_operation
+        if operation == _DELETE:
+            removed.append(key)
+        elif change.value is None:
+            raise e.InvalidRequest(f"{change.name[:100]} has no value")
+        elif operation == _SET:
+            values[key] = change.value
+        elif operation not in (_APPEND, _SUBTRACT):
+            raise e.InvalidRequest(f"unknown configuration operation {operation}")
+        elif key not in LISTS:
+            raise e.InvalidConfig(f"{change.name[:100]} is not a list")
+        else:
+            old, given = _items(current.get(key, "")), _items(change.value)
+            values[key] = ",".join(old | given if operation == _APPEND else [x for x in old if x not in given])
+    return values, removed
+
+
+def _items(text: str) -> dict[str, None]:
+    return dict.fromkeys(filter(None, map(str.strip, text.split(","))))
+
+
+APIS = (
+    api(32, "DescribeConfigs", (1, 4), 4, t.DescribeConfigsRequest, t.DescribeConfigsResponse, describe, large=True),
+    api(33, "AlterConfigs", (0, 1), None, t.AlterConfigsRequest, t.AlterConfigsResponse, replace_all),
+    api(44, "IncrementalAlterConfigs", (0, 1), 1, t.IncrementalAlterConfigsRequest, t.AlterConfigsResponse, alter),
+)
