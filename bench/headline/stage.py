@@ -178,7 +178,7 @@ class Stage:
             return
         reader = Row(Setup(kafka.nodes), "consume", "kafka", "confluent")
         async with temporary_topic(kafka, reader.setup) as topic:
-            await run_client(reader.source, topic, self._options._replace(seconds=8 + 7 * kafka.nodes))
+            await run_client(reader.source, topic, self._options._replace(seconds=10 + 10 * kafka.nodes))
             await run_client(reader, topic, self._options._replace(seconds=5))
 
     async def _stop(self, system: str) -> None:
