@@ -7,7 +7,11 @@ from typing import NamedTuple
 START_MEMBER = b"flyq-start"
 """The reserved member id under which a group's start offsets are stored."""
 KAFKA_MEMBER = b"flyq-kafka"
-"""The reserved member id under which the commits of all Kafka clients are stored."""
+"""The reserved member id under which the commits of Kafka clients are stored."""
+KAFKA_EARLIEST_MEMBER = b"flyq-kafka-earliest"
+"""Marks a Kafka client's commit of offset -2 (earliest), which is stored as offset 0."""
+KAFKA_MEMBERS = (KAFKA_MEMBER, KAFKA_EARLIEST_MEMBER)
+KAFKA_EARLIEST_OFFSET = -2
 
 
 class TopicPartition(NamedTuple):

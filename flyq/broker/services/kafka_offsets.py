@@ -24,6 +24,7 @@ from flyq.model.errors import (
     UnknownGroup,
     UnknownPartition,
 )
+from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
 from flyq.model.limits import MAX_OFFSET_METADATA
 from flyq.model.messages.kafka_group import (
     DeleteOffsetsRequest,
@@ -87,6 +88,8 @@ class KafkaOffsetHandlers:
             result = NamedOffset(topic=item.topic, partition=item.partition)
             if (key := _key(image, item)) is not None and (entry := offsets.get(key)) is not None:
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
+                if entry.member == KAFKA_EARLIEST_MEMBER:
+                    result.offset = KAFKA_EARLIEST_OFFSET
             results.append(result)
         return Reply(NamedOffsetsResponse(results))
 

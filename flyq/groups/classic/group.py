@@ -97,13 +97,14 @@ class ClassicGroup:
 
     def sync(self, token: Token, request: SyncGroupRequest, now: float) -> None:
         """Handle SyncGroup."""
-        self.heartbeat(request, now)
-        generation, member = self.generation, self.members[request.member]
+        generation, member = self.generation, self._renew(request, now)
         if request.protocol_type not in (None, generation.protocol_type) or request.protocol not in (
             None,
             generation.protocol,
         ):
             raise InconsistentGroupProtocol("the request's protocol is not the one that the group selected")
+        if generation.phase == "joining":
+            raise RebalanceInProgress
         self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
         member.waiting, member.synced = token, True
         if generation.phase == "stable":
@@ -117,12 +118,17 @@ class ClassicGroup:
 
     def heartbeat(self, request: ClassicHeartbeatRequest, now: float) -> None:
         """Handle Heartbeat, which has succeeded if this returns."""
+        self._renew(request, now)
+        if self.generation.phase == "joining":
+            raise RebalanceInProgress
+
+    def _renew(self, request: ClassicHeartbeatRequest, now: float) -> Member:
+        """Check the sender and its generation, and extend its session."""
         member = self._find(request.member, request.instance)
         if request.generation != self.generation.number:
             raise IllegalGeneration(f"the group is in generation {self.generation.number}, not {request.generation}")
         member.extend_session(now)
-        if self.generation.phase == "joining":
-            raise RebalanceInProgress
+        return member
 
     def leave(self, members: Iterable[tuple[bytes, bytes | None]], now: float) -> LeaveGroupResponse:
         """Remove members, given by member id and instance id."""

@@ -111,8 +111,9 @@ async def _classic_group(call: Call, name: str) -> t.ClassicGroup:
         if info.classic is None:
             shown.member_metadata = encode_subscription(member.topics)
             shown.member_assignment = encode_assignment({a.topic_name: a.partitions for a in _assigned(call, member)})
-        elif info.state == "stable":
-            shown.member_metadata, shown.member_assignment = member.metadata, member.assignment
+        else:
+            shown.member_metadata = member.metadata if info.state == "stable" else b""
+            shown.member_assignment = member.assignment
         members.append(shown)
     protocol = text(info.classic.protocol) if info.classic else _assignor(info)
     return t.ClassicGroup(

@@ -14,6 +14,7 @@ from flyq.model.messages import core as m
 
 _SPECIAL = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
 """-4 is the earliest offset on local disk."""
+_LATEST_TIERED = -5
 _NO_RECORD = 2**63 - 1
 """A timestamp that matches nothing, for queries about tiered storage."""
 
@@ -28,6 +29,8 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
 
     def partition(wanted: t.ListOffsetsPartition) -> t.ListOffsetsPartitionResult:
         code, found = next(results)
+        if wanted.timestamp < _LATEST_TIERED:
+            return t.ListOffsetsPartitionResult(wanted.partition_index, Code.UNSUPPORTED_VERSION)
         return t.ListOffsetsPartitionResult(
             wanted.partition_index, code, found.timestamp, found.offset, found.record_epoch
         )

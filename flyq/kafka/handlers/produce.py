@@ -20,8 +20,8 @@ from flyq.model.request import Reply
 from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, check_batch
 
 _OPTIONS = struct.Struct(">hi")
-_BATCH = struct.Struct(">8xi31xqhi")
-"""Length, producer id, producer epoch and base sequence."""
+_BATCH = struct.Struct(">qi31xqhi")
+"""Base offset, length, producer id, producer epoch and base sequence."""
 _RESULT = struct.Struct(">ihq")
 _LOCAL_TIMEOUT_MS = 30_000
 """Kafka applies the request's timeout only to acks=all, so other requests may carry any value."""
@@ -50,7 +50,7 @@ _Topics = list[tuple[bytes, list[_Write]]]
 def produce(call: Call, reader: Reader) -> Result:
     if call.version < 3:
         raise e.UnsupportedVersion("Produce before version 3 is not supported; configure the client for Kafka 0.11+")
-    transactional = reader.string() is not None
+    transactional = bool(reader.string())
     acks, timeout_ms = reader.unpack(_OPTIONS)
     topics: _Topics = []
     writes, wanted = [], []
@@ -90,13 +90,13 @@ def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
     write = _Write(partition, reader.take(max(size, 0)))
     reader.tags()
     if size >= HEADER_SIZE:
-        length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
+        base_offset, length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
         if producer_id >= 0:
             write.stream = hash((topic, partition, producer_id, epoch))
             write.oldest = call.session.batch_order.received(write.stream, write.sequence)
-        if length + PREFIX_SIZE == size:
+        if length + PREFIX_SIZE == size and not base_offset:
             return write
-    write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2"
+    write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2 and base offset 0"
     return write
 
 
@@ -162,6 +162,8 @@ def _error_code(write: _Write, result: m.ProduceResult) -> Code:
 
 async def init_producer_id(call: Call, request: t.InitProducerIdRequest) -> t.InitProducerIdResponse:
     """Without a transaction, Kafka ignores the client's current id and issues a new one."""
+    if request.transactional_id == "" or (request.producer_id == -1) != (request.producer_epoch == -1):
+        return t.InitProducerIdResponse(0, Code.INVALID_REQUEST)
     if request.transactional_id is not None:
         return t.InitProducerIdResponse(0, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
     try:

@@ -200,7 +200,7 @@ class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forb
 
 
 class KafkaOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """One partition of a `KafkaCommit`. A negative offset deletes the committed one."""
+    """One partition of a `KafkaCommit`. A negative offset other than -2 (earliest) deletes the committed one."""
 
     topic_id: TopicId
     partition: Number

@@ -14,7 +14,7 @@ from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record
 from flyq.model.errors import GroupFull, InvalidRequest
 from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
-from flyq.model.ids import KAFKA_MEMBER, START_MEMBER
+from flyq.model.ids import KAFKA_MEMBERS, START_MEMBER
 
 MAX_START_OFFSETS = 100_000
 """Of one command. More would stall every broker and could use up the space of all groups."""
@@ -71,8 +71,8 @@ def _consumes(group: GroupState, topic: TopicState) -> bool:
 
 def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicState) -> bool:
     """Kafka clients expect `auto.offset.reset` to decide where they start, so their commits do not count."""
-    ignored = KAFKA_MEMBER if image.feature_level >= KAFKA_LEVEL else None
-    return any(key[0] == topic.topic_id and entry.member != ignored for key, entry in group.offsets.items())
+    ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL else ()
+    return any(key[0] == topic.topic_id and entry.member not in ignored for key, entry in group.offsets.items())
 
 
 def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:

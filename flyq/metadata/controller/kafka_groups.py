@@ -31,7 +31,7 @@ from flyq.model.errors import (
     StaleMemberEpoch,
     UnknownMember,
 )
-from flyq.model.ids import KAFKA_MEMBER
+from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET, KAFKA_MEMBER, KAFKA_MEMBERS
 from flyq.model.messages.group import Generation
 
 
@@ -86,15 +86,16 @@ def _commit(
     current = group.entry(key)
     if current is not None and _is_superseded(seq, current):
         return OK_CODE, current.index
-    if wanted.offset < 0:
+    earliest = wanted.offset == KAFKA_EARLIEST_OFFSET
+    if wanted.offset < 0 and not earliest:
         group.erase(key, commit.time_ms)
         return OK_CODE, 0
     entry = OffsetEntry(
-        wanted.offset,
+        0 if earliest else wanted.offset,
         wanted.leader_epoch,
         wanted.metadata,
         commit.time_ms,
-        KAFKA_MEMBER,
+        KAFKA_EARLIEST_MEMBER if earliest else KAFKA_MEMBER,
         seq,
         draft.index,
         draft.next_offset,
@@ -110,7 +111,7 @@ def _commit(
 
 def _is_superseded(seq: int, current: OffsetEntry) -> bool:
     same_coordinator = current.seq >> COMMIT_NUMBER_BITS == seq >> COMMIT_NUMBER_BITS
-    return current.member == KAFKA_MEMBER and same_coordinator and current.seq >= seq
+    return current.member in KAFKA_MEMBERS and same_coordinator and current.seq >= seq
 
 
 def _check_coordinator(image: MetadataImage, commit: KafkaCommit) -> int:

@@ -162,6 +162,9 @@ async def test_commits_without_membership(client: flyq.Client, raw: RawClient) -
         (-1, "", 0),
         (-1, "", 0),
     ]
+    assert await commit(raw, -2) == 0  # how KafkaJS resets a group to the earliest offset
+    assert await offsets(raw) == {("t", 0): -2}
+    assert (await client.admin.group_offsets("g"))[T0].offset == 0
     assert await commit(raw, -1) == 0
     assert await offsets(raw) == {}
 
