@@ -14,7 +14,7 @@ import pytest
 import flyq
 from tests.support.cluster import TIMEOUT
 from tests.support.debian import fetch, fetch_with_needs, require_packages, unpack
-from tests.support.kafka import KafkaCluster, kafka_broker
+from tests.support.kafka import kafka_broker
 from tests.support.loop_disk import require_privileges
 
 pytestmark = pytest.mark.privileged
