@@ -3,6 +3,7 @@
 #   make test             tests of every area, about five minutes                ARGS="-k words"
 #   make test-slow        all other tests
 #   make lint             ruff, mypy and the import contracts
+#   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
 #   make sim              simulate storage, Raft, replication and groups         SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
@@ -42,7 +43,7 @@ BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow lint sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
+.PHONY: demo test test-slow lint kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -56,6 +57,9 @@ test-slow: $(VENV)/.installed-test
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest tests/architecture/test_lint.py tests/architecture/test_layers.py $(ARGS)
+
+kafka-compat: $(VENV)/.installed-test
+	$(PY) -m tests.kafka_compat $(ARGS)
 
 sim: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"

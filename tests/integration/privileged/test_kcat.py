@@ -14,7 +14,7 @@ import pytest
 import flyq
 from tests.support.cluster import TIMEOUT
 from tests.support.debian import fetch, fetch_with_needs, require_packages, unpack
-from tests.support.kafka import kafka_broker
+from tests.support.kafka import KafkaCluster, kafka_broker
 from tests.support.loop_disk import require_privileges
 
 pytestmark = pytest.mark.privileged
@@ -53,3 +53,13 @@ async def test_produce_list_and_consume_in_a_group(kcat: Kcat, tmp_path: Path) -
         async with client.producer() as native:
             await native.send("t", b"v", key=b"native", headers=[("h", b"2")])
         assert await kcat(address, *member) == "native h=2 v\n"
+
+
+async def test_sasl_over_tls(kcat: Kcat, tmp_path: Path) -> None:
+    """librdkafka before 2.6.1 repeats its nonce in the final SCRAM message."""
+    async with KafkaCluster(tmp_path, 1, security=True) as cluster:
+        address, access = cluster.kafka_bootstrap, cluster.access
+        login = ["-Xsecurity.protocol=SASL_SSL", f"-Xssl.ca.location={access.authority}"]
+        login += [f"-Xsasl.username={access.user}", f"-Xsasl.password={access.password}"]
+        await kcat(address, *login, "-Xsasl.mechanism=SCRAM-SHA-256", "-Pt", "t", stdin="v\n")
+        assert await kcat(address, *login, "-Xsasl.mechanism=PLAIN", "-Cet", "t") == "v\n"

@@ -1,0 +1,74 @@
+"""Run the same scenarios against Apache Kafka and FlyQ, and report every difference.
+
+Exits with 1 for a difference that differences.toml does not list, and with 2 if a scenario cannot run.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+import tempfile
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from bench.options import Options
+from bench.runner import Unavailable
+from bench.systems.kafka import Kafka
+from bench.systems.system import running
+from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
+from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
+from tests.support.kafka import kafka_broker
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.kafka_compat", description=__doc__)
+    parser.add_argument("scenarios", nargs="*", help=f"default: all of {', '.join(SCENARIOS)}")
+    parser.add_argument("--kafka", metavar="HOST:PORT", help="use this disposable Kafka broker instead of starting one")
+    recordings = parser.add_mutually_exclusive_group()
+    recordings.add_argument("--recorded", action="store_true", help="use Kafka's results in recorded/")
+    recordings.add_argument("--record", action="store_true", help="save Kafka's results in recorded/")
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - set(SCENARIOS):
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {', '.join(SCENARIOS)}")
+    return options
+
+
+async def check(name: str, options: argparse.Namespace, directory: Path) -> bool:
+    """Print a scenario's differences, and return whether they are the documented ones."""
+    command = SCENARIOS[name]()
+    expected = load_recording(name) if options.recorded else await run_scenario(command, "Kafka", options.kafka)
+    if options.record:
+        save_recording(name, expected)
+    async with kafka_broker(directory / name) as broker:
+        actual = await run_scenario(command, "FlyQ", broker.kafka_address)
+    documented, failures = compare(expected, actual, load_differences(name))
+    print(f"{name}: {len(expected)} steps, {len(documented)} documented differences, {len(failures)} failures")
+    print(*documented, *failures, sep="\n", flush=True)
+    return not failures
+
+
+async def main(options: argparse.Namespace) -> int:
+    failed, skipped = [], []
+    async with AsyncExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafka-compat-")))
+        if not (options.recorded or options.kafka):
+            try:
+                kafka = await stack.enter_async_context(running(Kafka, Options(directory, nodes=1)))
+            except Unavailable as error:
+                print(f"Cannot start Kafka: {error}. Use --recorded to run without it.")
+                return 2
+            [options.kafka] = (await kafka.make_topic(1)).addresses
+        for name in dict.fromkeys(options.scenarios or SCENARIOS):
+            try:
+                if not await check(name, options, directory):
+                    failed.append(name)
+            except (Unavailable, ScenarioFailed) as error:
+                print(f"{name}: {error}", flush=True)
+                (skipped if isinstance(error, Unavailable) else failed).append(name)
+    print(f"Failed: {', '.join(failed) or 'none'}. Could not run: {', '.join(skipped) or 'none'}.")
+    return 1 if failed else 2 if skipped else 0
+
+
+if __name__ == "__main__":
+    sys.exit(asyncio.run(main(parse_arguments())))

@@ -1,0 +1,97 @@
+import java.io.*;
+import java.lang.reflect.InvocationTargetException;
+import java.util.*;
+import java.util.regex.*;
+import org.apache.kafka.common.utils.internals.Exit;
+
+/** Kafka's command-line tools, in one JVM. */
+class Tools extends Scenario {
+    static final String TOPICS = "TopicCommand", CONFIGS = "ConfigCommand";
+    static final String GROUPS = "consumer.group.ConsumerGroupCommand";
+    static final int RECORDS = 200;
+    static int barriers;
+
+    static class Exited extends Error {}
+
+    public static void main(String[] arguments) throws Exception {
+        start(arguments);
+        Exit.setExitProcedure((status, message) -> {
+            System.out.println("exit " + status);
+            System.setOut(System.err); // some tools catch the error and exit again
+            throw new Exited();
+        });
+        Exit.setShutdownHookAdder((name, hook) -> {});
+        tool("create", TOPICS, "--create --topic @t --partitions 1 --config retention.ms=86400000");
+        tool("create existing", TOPICS, "--create --topic @t");
+        tool("create if absent", TOPICS, "--create --topic @t --if-not-exists");
+        tool("create too many replicas", TOPICS, "--create --topic @u --replication-factor 3");
+        String sent = run("VerifiableProducer", "--topic @t --repeating-keys 5 --max-messages " + RECORDS);
+        report("verifiable producer", offsets(sent, "producer_send_success"));
+        for (String protocol : List.of("classic", "consumer")) {
+            String options = "--topic @t --verbose --group-id @%s --group-protocol %1$s --max-messages " + RECORDS;
+            String read = run("VerifiableConsumer", options.formatted(protocol));
+            report("verifiable " + protocol, offsets(read, "record_data"));
+            tool(protocol + " offsets", GROUPS, "--describe --group @" + protocol);
+            tool(protocol + " state", GROUPS, "--describe --state --group @" + protocol);
+        }
+        report("list groups", run(GROUPS, "--list").lines().filter(name -> name.startsWith(prefix)).sorted().toList());
+        tool("reset", GROUPS, "--reset-offsets --group @classic --topic @t --shift-by -50 --execute");
+        tool("lag", GROUPS, "--describe --group @classic");
+        tool("delete offsets", GROUPS, "--delete-offsets --group @classic --topic @t");
+        tool("delete group", GROUPS, "--delete --group @consumer");
+        tool("describe unknown group", GROUPS, "--describe --group @unknown");
+        tool("add partitions", TOPICS, "--alter --topic @t --partitions 2");
+        tool("describe", TOPICS, "--describe --topic @t");
+        tool("end offsets", "GetOffsetShell", "--topic @t");
+        tool("set config", CONFIGS, "--alter --topic @t --add-config cleanup.policy=[compact,delete]");
+        tool("delete config", CONFIGS, "--alter --topic @t --delete-config retention.ms");
+        tool("invalid config", CONFIGS, "--alter --topic @t --add-config retention.ms=x");
+        tool("describe configs", CONFIGS, "--describe --topic @t");
+        tool("describe broker", CONFIGS, "--describe --broker 1");
+        tool("describe group configs", CONFIGS, "--describe --group @classic");
+        tool("describe quotas", CONFIGS, "--describe --client @c");
+        tool("elect leader", "LeaderElectionCommand", "--election-type preferred --topic @t --partition 0");
+        tool("list reassignments", "reassign.ReassignPartitionsCommand", "--list");
+        tool("delete", TOPICS, "--delete --topic @t");
+        tool("list deleted", TOPICS, "--list --topic @t");
+        System.exit(0);
+    }
+
+    /** Returns a tool's output. "@" in the options stands for the prefix. */
+    static String run(String tool, String options) throws Exception {
+        var main = Class.forName("org.apache.kafka.tools." + tool).getMethod("main", String[].class);
+        var output = new ByteArrayOutputStream();
+        System.setOut(new PrintStream(output, true));
+        try {
+            main.invoke(null, (Object) (options.replace("@", prefix) + " --bootstrap-server " + address).split(" "));
+            // The producer returns before its records are acknowledged.
+            while (tool.equals("VerifiableProducer") && output.toString().split("producer_send_").length <= RECORDS) {
+                Thread.sleep(10);
+            }
+        } catch (InvocationTargetException error) {
+            if (!(error.getCause() instanceof Exited)) throw error;
+        } finally {
+            System.setOut(System.err);
+        }
+        return output.toString();
+    }
+
+    /** Reports the output without topic ids, log lines and the broker's error messages. */
+    static void tool(String step, String tool, String options) throws Exception {
+        String output = run(tool, options)
+            .replaceAll("TopicId: \\S+", "")
+            .replaceAll("min.insync.replicas=\\d+,|,file.delete.delay.ms=\\d+", "") // set by the benchmark
+            .replaceAll("(?m)^(\\d{4}-|\\tat |Caused by|java\\.|org\\.).*", "")
+            .replaceAll("(topic command ?:|Exception:).*", "$1");
+        report(step, output.strip().replaceAll("\\s*\\n\\s*", " | ").replaceAll("\\s+", " "));
+        if (!tool.equals(GROUPS) && options.matches("--(create|alter|delete) .*")) topic("barrier" + barriers++, 1);
+    }
+
+    /** Summarizes the keys, values and offsets in the events of a verifiable client. */
+    static String offsets(String output, String event) {
+        var fields = Pattern.compile("\"(key|value|offset)\":\"?\\d+");
+        var records = output.lines().filter(line -> line.contains(event))
+            .map(line -> fields.matcher(line).results().map(MatchResult::group).sorted().toList()).toList();
+        return records.size() + " records, hash " + records.hashCode() + ", last " + records.get(records.size() - 1);
+    }
+}
