@@ -58,7 +58,7 @@ async def describe_partitions(
         first = cursor.partition_index if name == cursor.topic_name else 0
         partitions = [_partition(call, name, one) for one in topic.partitions[first : first + left]]
         topics.append(t.DescribedTopic(topic.error_code, name, topic.topic_id, topic.is_internal, partitions))
-        if not topic.error_code:
+        if topic.error_code in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION):
             topics[-1].topic_authorized_operations = call.authorized_operations(ResourceKind.TOPIC, name)
         if first + left < len(topic.partitions):
             return t.DescribeTopicPartitionsResponse(0, topics, t.Cursor(name, first + left))

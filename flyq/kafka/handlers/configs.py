@@ -18,8 +18,10 @@ from flyq.model.messages import core as m
 from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages.offset import GroupResult
 from flyq.model.security import CLUSTER, ResourceKind
+from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+_DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
 _KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
 _ERRORS: dict[int, Overrides] = {
     TOPIC: RETRY,
@@ -82,7 +84,10 @@ def _read_only(call: Call) -> dict[str, m.ConfigValue]:
         "num.partitions": broker.settings.num_partitions,
         "unclean.leader.election.enable": "false",
     }
-    return {name: m.ConfigValue(str(value), "broker") for name, value in values.items()}
+    configured = {"broker.id", "node.id", "log.dirs"} | {name for name in _DEFAULTS if values[name] != _DEFAULTS[name]}
+    return {
+        key: m.ConfigValue(str(value), "broker" if key in configured else "default") for key, value in values.items()
+    }
 
 
 async def replace_all(call: Call, request: t.AlterConfigsRequest) -> t.AlterConfigsResponse:
@@ -118,8 +123,9 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
         await _current(call, _resource(call, kind, ""))
         return
     resource = _resource(call, kind, name)
-    reads = not wanted.configs or any(change.config_operation > _DELETE for change in wanted.configs)
-    values, removed = _changes(kind, wanted.configs, await _current(call, resource) if reads else {})
+    changes = [change for change in wanted.configs if not _deletes_unknown_key(kind, change)]
+    reads = not changes or any(change.config_operation > _DELETE for change in changes)
+    values, removed = _changes(kind, changes, await _current(call, resource) if reads else {})
     if replace:
         removed += [key for key in KAFKA_NAMES[kind] if key not in values and key not in removed]
     if not values and not removed:
@@ -131,6 +137,12 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
         await call.run(ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult)
     else:
         await call.run(c.AlterConfigsRequest(values, removed, validate_only=dry_run), c.AlterConfigsResponse)
+
+
+def _deletes_unknown_key(kind: int, change: t.ConfigChange) -> bool:
+    """Kafka ignores such a change."""
+    known = change.name in TOPIC_CONFIG_KEYS or change.name in KAFKA_NAMES[TOPIC] or change.name == RESTORE_INCOMPLETE
+    return kind == TOPIC and change.config_operation == _DELETE and not known
 
 
 async def _current(call: Call, resource: ka.ConfigResource) -> dict[str, str]:
