@@ -10,6 +10,7 @@ from unittest.mock import patch
 from flyq.client.consumer import decode
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
+from flyq.client.producer.columns import decode_headers, encode_headers
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
@@ -83,6 +84,13 @@ def compare_request_parsers(data: bytes) -> None:
     assert_same(check_batch, exact(data), 0, len(data))
 
 
+def round_trip_headers(data: bytes) -> None:
+    """`decode_headers` only ever reads what the same process has encoded."""
+    pairs = [line.partition(b"=") for line in data.split(b"\n")]
+    headers = tuple((name.decode("latin-1"), value if found else None) for name, found, value in pairs)
+    assert decode_headers(encode_headers(headers)[0]) == headers
+
+
 _MESSAGE = encode_message(ErrorResponse(1, "é" * 300, {"a": [True, None, -300, 2**40], "b": {"c": b"bytes"}}))
 _FRAME = pack_frame(1, 7, 1, 9, b"meta", 3) + b"abc"
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
@@ -90,6 +98,7 @@ _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], b
 TARGETS = (
     Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(at=HEADER_SIZE)),
     Target("request_parts", compare_request_parsers, [_MESSAGE, _FRAME * 2, _RUN], tree=CBOR),
+    Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN]),
 )
 SANITIZED = (*TARGETS, *kafka_records.TARGETS)
