@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
-from tests.chaos import damage, disks, network, processes
+from tests.chaos import damage, disks, network, processes, scaling
 from tests.chaos.field import RECOVERY_SECONDS, Field, NoEffect, log_tail
 from tests.chaos.ground import open_ground
 from tests.chaos.nemesis import Step, schedule
@@ -18,7 +18,7 @@ from tests.chaos.workload import PROMISES, Promise, Workload, open_workload
 from tests.support.cluster import NodeEnded
 
 Fault = Callable[[Field, Step], Awaitable[None]]
-ALWAYS: dict[str, Fault] = {**processes.FAULTS, **disks.FAULTS, **damage.FAULTS}
+ALWAYS: dict[str, Fault] = {**processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS}
 PRIVILEGED: dict[str, Fault] = {**disks.PRIVILEGED, **network.PRIVILEGED}
 ALL = ALWAYS | PRIVILEGED
 ACKNOWLEDGED_A_MINUTE = 10_000
@@ -99,11 +99,12 @@ async def _recover(field: Field, topics: Collection[str]) -> None:
     """Every replica in sync; then first replicas lead, so that readers meet the files that were damaged."""
     begin = time.monotonic()
     await field.calm()
+    await scaling.retried(field, lambda admin: admin.wait_for_reassignments())
     field.say(f"every replica is in sync after {time.monotonic() - begin:.1f} s")
     await field.first_replicas_lead([tp for tp in await field.cluster.partitions() if tp.topic in topics])
 
 
 def _ended_by_themselves(field: Field) -> None:
-    for node in field.nodes:
+    for node in field.cluster.brokers.values():
         if not node.running:
             field.violation(f"{node!r} ended by itself: {log_tail(node)}")

@@ -31,6 +31,7 @@ class Field:
         self.nodes: list[Node] = [*ground.cluster.nodes.values()]
         self.weak = self.cluster.nodes[weak]
         self.violations: list[str] = []
+        self.kills_during_moves = 0
         self._begin = time.monotonic()
 
     @property
@@ -65,7 +66,7 @@ class Field:
     async def calm(self) -> None:
         """Every broker serves and every replica is in sync: what damage begins with."""
         await self.mend()
-        for node in self.nodes:
+        for node in self.cluster.brokers.values():
             await node.ready(RECOVERY_SECONDS)
         await self.cluster.in_sync(RECOVERY_SECONDS)
 
@@ -84,7 +85,7 @@ class Field:
 
     async def mend(self) -> None:
         """Start brokers that do not run, as a supervisor does. One that ended unasked is a violation."""
-        for node in self.nodes:
+        for node in self.cluster.brokers.values():
             node.resume()
             if node.running:
                 continue

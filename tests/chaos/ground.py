@@ -61,11 +61,11 @@ class Ground:
 async def open_ground(folder: Path, *, privileged: bool) -> AsyncIterator[Ground]:
     """All brokers serve. Whatever happens, processes, namespaces, mounts and loop devices are gone afterwards."""
     if not privileged:
-        async with ProcessCluster(folder) as cluster:
+        async with ProcessCluster(folder, kafka=True) as cluster:
             yield Ground(cluster, None, {})
         return
     with contextlib.ExitStack() as left, Network(3) as network, network.entered():
-        cluster = NetnsCluster(folder, network)
+        cluster = NetnsCluster(folder, network, kafka=True)
         disks = {}
         for node in cluster.nodes.values():
             disks[node.node_id] = disk = LoopDisk(node.folder, DISK_MIB)

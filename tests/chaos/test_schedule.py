@@ -20,7 +20,7 @@ from tests.chaos.workload import EXACT, PROMISES, Promise, judge
 from tests.support.history import AnyEvent, Info, Invoke, Ok, Poll
 from tests.support.history_check import check
 
-PLAIN, QUICK = PROMISES[1:]
+PLAIN, QUICK = PROMISES[1:3]
 
 
 def test_a_seed_is_one_schedule() -> None:

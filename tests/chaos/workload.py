@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import flyq
 from flyq.model.errors import FlyqError
+from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.topic_changes import TopicChanges
 from tests.support.cluster import NodeEnded, ProcessCluster
 from tests.support.groups_at_work import GroupAtWork
@@ -32,13 +33,16 @@ class Promise(NamedTuple):
     settings: dict[str, object]
     allowed: frozenset[str] = frozenset()
     keeps_acknowledged: bool = True
+    traffic: type[Traffic] = Traffic
 
 
 EXACT = Promise("exact", 2, 40.0, {"configs": {"segment.bytes": "64KiB"}})
+MIXED = Promise("mixed", 1, 20.0, {"configs": {"segment.bytes": "256KiB"}}, traffic=MixedTraffic)
 PROMISES = (
     EXACT,
     Promise("plain", 1, 20.0, {"enable_idempotence": False}, frozenset({"duplicate"})),
     Promise("quick", 1, 20.0, {"acks": 1}, frozenset({"duplicate"}), keeps_acknowledged=False),
+    MIXED,
 )
 
 
@@ -166,7 +170,8 @@ class Workload:
         return self.administrator.judge(await client.admin.describe_topics())
 
     async def _judge_copies(self, patience: float) -> list[str]:
-        await self.traffics[0][1].identical(patience)
+        partitions = await self.cluster.partitions()
+        await self.traffics[0][1].identical(patience, {str(tp): state.replicas for tp, state in partitions.items()})
         return []
 
 
@@ -178,7 +183,7 @@ async def open_workload(
     async with contextlib.AsyncExitStack() as stack:
         traffics = []
         for p in promises:
-            traffic = Traffic(cluster, p.topic, senders=p.senders, rate=p.rate, **p.settings)  # type: ignore[arg-type]
+            traffic = p.traffic(cluster, p.topic, senders=p.senders, rate=p.rate, **p.settings)  # type: ignore[arg-type]
             traffics.append((p, await stack.enter_async_context(traffic)))
         group = await stack.enter_async_context(GroupAtWork(cluster, 4, rate=40.0)) if members else None
         work = Workload(cluster, traffics, group)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
+import itertools
 import json
 import os
 import shutil
@@ -243,6 +244,7 @@ class ProcessCluster:
         peer_tls: bool = True,
         shim: bool = True,
         security: bool = False,
+        kafka: bool = False,
     ) -> None:
         self.folder = folder
         self.shim = shim
@@ -250,22 +252,30 @@ class ProcessCluster:
         self.settings = {"FLYQ_TELEMETRY__LOG_LEVEL": "info", **(settings or {})}
         """FLYQ_SECTION__KEY of every broker."""
         hosts = hosts or ["127.0.0.1"] * size
-        ports = free_ports(3 * size)
+        self.ports = ports = free_ports((4 if kafka else 3) * size)
         brokers = [
             f"{number}@{host}:" + ":".join(map(str, ports[3 * number - 3 : 3 * number]))
             for number, host in enumerate(hosts, 1)
         ]
-        plan = make_plan(brokers, peer_tls=peer_tls, security=security, insecure=True)
+        plan = make_plan(brokers, peer_tls=peer_tls, security=security, insecure=True, kafka_ports=ports[3 * size :])
         folder.mkdir(parents=True, exist_ok=True)
         write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
         self.nodes = {
             b.member.broker_id: Node(self, b.member.broker_id, b.member.host, b.client_port) for b in plan.brokers
         }
+        self.observers: dict[int, Node] = {}
+        """Brokers that were added later; `nodes` are the voters."""
+        self.unused_ids = itertools.count(size + 1)
         self.bootstrap = plan.bootstrap_servers
+        self.kafka_bootstrap = plan.kafka_bootstrap_servers
         self.access: ClientSection = load_settings(str(folder / "client.toml"), {}, {}).section("client")
         """As the command line has it; with `security` that of the user who may do everything."""
         self.tls = client_tls(self.access.authority) if security else None
         self._client: Client | None = None
+
+    @property
+    def brokers(self) -> dict[int, Node]:
+        return self.nodes | self.observers
 
     async def __aenter__(self) -> ProcessCluster:
         try:
@@ -305,7 +315,7 @@ class ProcessCluster:
         """End every process that is left."""
         if self._client is not None:
             await self._client.aclose()
-        for node in self.nodes.values():
+        for node in self.brokers.values():
             node.wanted = False
             if node.running:
                 node._send(signal.SIGKILL)
@@ -320,7 +330,7 @@ class ProcessCluster:
 
     def logs(self) -> str:
         """The end of each broker's log."""
-        return "\n".join(node.tail() for node in self.nodes.values())
+        return "\n".join(node.tail() for node in self.brokers.values())
 
     # -- waiting --------------------------------------------------------------------------------------------
 
@@ -333,7 +343,7 @@ class ProcessCluster:
                 found = await found
             if found:
                 return
-            for node in self.nodes.values():
+            for node in self.brokers.values():
                 if node.wanted and not node.running:
                     assert node.process is not None
                     raise NodeEnded(f"{node!r} ended with {node.process.returncode}\n{node.tail()}")

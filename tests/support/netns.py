@@ -142,8 +142,10 @@ class Network:
 class NetnsCluster(ProcessCluster):
     """Brokers with a host each, in a `Network`."""
 
-    def __init__(self, folder: Path, network: Network, settings: dict[str, str] | None = None) -> None:
-        super().__init__(folder, len(network.hosts), settings, hosts=[*network.hosts.values()])
+    def __init__(
+        self, folder: Path, network: Network, settings: dict[str, str] | None = None, *, kafka: bool = False
+    ) -> None:
+        super().__init__(folder, len(network.hosts), settings, hosts=[*network.hosts.values()], kafka=kafka)
         self.network = network
         for node in self.nodes.values():
             node.network = f"/run/netns/{network.names[node.node_id]}"

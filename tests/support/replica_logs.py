@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from flyq.host.os_filesystem import OsFileSystem
@@ -42,16 +42,20 @@ def folders(data: Path) -> dict[str, Path]:
     return {name: data / name for name in partition_directories(_FS, str(data))}
 
 
-def difference(datas: Mapping[int, Path]) -> str:
+def difference(datas: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] = {}) -> str:
     """How the logs of these brokers differ, in words; empty = they do not. Each must hold every partition; a log that
     starts later is compared from there. Of committed offsets what counts is the newest of each: a broker writes that
-    log anew from the metadata when it must (O5)."""
+    log anew from the metadata when it must (O5). A partition in `replicas` must be on exactly those brokers."""
     everywhere = {node: folders(data) for node, data in datas.items()}
     names = set().union(*everywhere.values())
     for name in sorted(names):
         of_groups = name.startswith(OFFSETS_TOPIC)
         logs: dict[int, Log] = {}
         for node, there in everywhere.items():
+            if not of_groups and node not in replicas.get(name, everywhere):
+                if name in there:
+                    return f"node {node} still has {name}"
+                continue
             if name not in there:
                 return f"node {node} has no {name}"
             try:

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import itertools
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -116,7 +116,7 @@ class Traffic:
 
     async def fill(self, records: int, size: int, partition: int = 0) -> None:
         """Many bytes into one partition, soon: `records` values of `size` bytes, all acknowledged."""
-        name, tp = f"{self.topic}.fill", self.tps[partition]
+        name, tp = f"{self.topic}.fill.{partition}", self.tps[partition]
         async with self._client.producer(**self._settings) as producer:
             for start in range(0, records, _AT_ONCE):
                 values = [f"{name}.{n}.".ljust(size, "=") for n in range(start, min(start + _AT_ONCE, records))]
@@ -210,18 +210,18 @@ class Traffic:
                 await self._reader
         return check(self.history.events())
 
-    async def identical(self, timeout: float = 60.0) -> None:
-        """Wait until all brokers have the same logs."""
-        datas = {node.node_id: node.data for node in self.cluster.nodes.values()}
+    async def identical(self, timeout: float = 60.0, replicas: Mapping[str, Sequence[int]] = {}) -> None:
+        """Wait until all brokers have the same logs; see `difference`."""
+        datas = {node.node_id: node.data for node in self.cluster.brokers.values()}
         last = ""
 
         def same() -> bool:
             nonlocal last
-            last = difference(datas)
+            last = difference(datas, replicas)
             return not last
 
         try:
             await self.cluster.until(same, "all logs are identical", timeout)
         except TimeoutError as error:
             raise AssertionError(f"{last}: {error}") from None
-        assert all(batch_count(data) for data in datas.values()), "there is nothing in the logs"
+        assert all(batch_count(datas[voter]) for voter in self.cluster.nodes), "there is nothing in the logs"

@@ -8,9 +8,9 @@ from typing import Any
 from unittest.mock import patch
 
 from flyq.client.consumer import decode
+from flyq.client.producer.columns import decode_headers, encode_headers
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
-from flyq.client.producer.columns import decode_headers, encode_headers
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition

@@ -78,10 +78,10 @@ async def test_the_only_copy_of_the_metadata_is_never_given_up(tmp_path: Path, m
     raft = tmp_path / "data/raft"
     journal = (raft / "journal").read_bytes()
     (raft / "journal").write_bytes(journal[:100] + b"damage" + journal[106:])
-    with pytest.raises(CorruptState, match="keep a copy of the data directory, then .* backup restore"):
+    with pytest.raises(CorruptState, match=r"keep a copy of the data directory, then .* backup restore"):
         await rig.start()
     raft.rename(tmp_path / "moved")
-    with pytest.raises(CorruptState, match="keep a copy of the data directory, then .* backup restore"):
+    with pytest.raises(CorruptState, match=r"keep a copy of the data directory, then .* backup restore"):
         await rig.start()
     (tmp_path / "moved").rename(raft)
     (raft / "journal").write_bytes(journal)

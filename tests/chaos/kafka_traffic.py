@@ -1,0 +1,135 @@
+"""Native and Kafka clients on one topic, recorded in one history."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+import logging
+import threading
+import time
+
+from confluent_kafka import Consumer, KafkaError, Producer
+
+from tests.support.history import History
+from tests.support.history_check import Report, check
+from tests.support.traffic import Traffic
+
+GROUPS = {
+    "kafka-classic": {"group.protocol": "classic", "session.timeout.ms": 10_000, "heartbeat.interval.ms": 1000},
+    "kafka-consumer": {"group.protocol": "consumer"},
+}
+_TICK = 0.025
+_PRODUCER_SECONDS = 4.0
+"""Producers are replaced this often, so that first batches also meet faults."""
+_log = logging.getLogger("librdkafka")
+
+
+class KafkaClients(threading.Thread):
+    """Idempotent confluent-kafka producers, and two members of each group."""
+
+    def __init__(self, bootstrap: str, topic: str, history: History) -> None:
+        super().__init__(name="kafka-clients", daemon=True)
+        self.producing = self.running = True
+        self.flushed = False
+        self.acknowledged = 0
+        self.problems: list[str] = []
+        self.consumed: dict[str, set[tuple[int, int]]] = {group: set() for group in GROUPS}
+        self._settings = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000, "logger": _log}
+        self._topic, self._history = topic, history
+
+    def run(self) -> None:
+        members = {(group, f"{group}.{n}"): self._member(group, f"{group}.{n}") for group in GROUPS for n in (1, 2)}
+        try:
+            for _ in self._produce():
+                for (group, name), member in members.items():
+                    self._poll(group, name, member)
+                time.sleep(_TICK)
+        except Exception as error:
+            self.problems.append(f"the Kafka clients stopped: {error!r}")
+            self.flushed = True
+        finally:
+            for member in members.values():
+                member.close()
+
+    def _produce(self):
+        producers, replace_at, numbers = [], 0.0, itertools.count()
+        while self.running:
+            if producing := self.producing:
+                if time.monotonic() > replace_at:
+                    replace_at, name = time.monotonic() + _PRODUCER_SECONDS, f"kafka-producer.{next(numbers)}"
+                    producers.append(Producer(self._settings | {"enable.idempotence": True}))
+                for number in itertools.islice(numbers, 3):
+                    value = f"{name}.{number}"
+                    done = functools.partial(self._delivered, self._history.invoke(name, self._topic, value))
+                    producers[-1].produce(self._topic, value, key=value, headers={"id": value}, on_delivery=done)
+            for producer in producers:
+                producer.poll(0)
+            producers = [each for each in producers if len(each) or (producing and each is producers[-1])]
+            self.flushed = not producing and not producers
+            yield
+
+    def _delivered(self, send: int, error, message) -> None:
+        if error is None:
+            self._history.ok(send, message.partition(), -1 if message.offset() is None else message.offset())
+            self.acknowledged += 1
+            return
+        self._history.info(send, str(error))
+        if error.code() != KafkaError._MSG_TIMED_OUT:
+            self.problems.append(f"a Kafka producer failed: {error}")
+
+    def _member(self, group: str, name: str) -> Consumer:
+        settings = {"group.id": group, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 500}
+        member = Consumer(self._settings | GROUPS[group] | settings)
+
+        def assigned(_, partitions) -> None:
+            for each in partitions:
+                self._history.assign(f"{name}.{each.partition}", [(each.topic, each.partition)], subscribed=True)
+
+        member.subscribe([self._topic], on_assign=assigned)
+        return member
+
+    def _poll(self, group: str, name: str, member: Consumer) -> None:
+        while (record := member.poll(0)) is not None:
+            if error := record.error():
+                _log.warning("%s: %s", name, error)
+                if error.fatal():
+                    self.problems.append(f"{name} failed: {error}")
+                return
+            partition, offset, value = record.partition(), record.offset(), record.value()
+            if value.startswith(b"kafka-producer") and (record.key(), record.headers()) != (value, [("id", value)]):
+                self.problems.append(f"{name} read another key or headers for {value!r}")
+            self._history.poll(f"{name}.{partition}", self._topic, partition, [(offset, value.decode())])
+            self.consumed[group].add((partition, offset))
+
+
+class MixedTraffic(Traffic):
+    """`Traffic` with Kafka clients added. Each Kafka group must consume every record."""
+
+    async def __aenter__(self) -> MixedTraffic:
+        await super().__aenter__()
+        for tp in self.tps:  # enough data for throttled moves to take seconds
+            await self.fill(150, 10_000, tp.partition)
+        self.kafka = KafkaClients(self.cluster.kafka_bootstrap, self.topic, self.history)
+        self.kafka.start()  # a new thread inherits this one's network namespace
+        return self
+
+    async def __aexit__(self, *error) -> None:
+        self.kafka.running = False
+        await asyncio.to_thread(self.kafka.join)
+        await super().__aexit__(*error)
+
+    async def stop(self, timeout: float = 150.0) -> None:
+        self.kafka.producing = False
+        await super().stop(timeout)
+        await self.cluster.until(lambda: self.kafka.flushed, "the Kafka producers have flushed", timeout)
+
+    async def judge(self, timeout: float = 60.0) -> Report:
+        await super().judge(timeout)
+        assert not self.kafka.problems, self.kafka.problems[:3]
+        assert self.kafka.acknowledged, "no Kafka record was acknowledged"
+        stored = {(tp.partition, offset) for tp, end in self._ends.items() for offset in range(end)}
+        for group, consumed in self.kafka.consumed.items():
+            await self.cluster.until(functools.partial(stored.issubset, consumed), f"{group} has every record", timeout)
+        print(f"{self.topic}: {self.kafka.acknowledged} acknowledged to Kafka producers", flush=True)
+        return check(self.history.events())

@@ -1,0 +1,147 @@
+"""Operations that add and remove brokers and move replicas. A broker is killed during each move.
+
+Except for a decommission, the moves continue during the faults that follow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+from functools import partial
+
+from flyq.app.new_broker import plan_join, write_broker
+from flyq.app.new_cluster import parse_broker
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.ports import free_ports
+from flyq.model.errors import FlyqError
+from flyq.model.limits import KIB, MIB
+from tests.chaos.field import RECOVERY_SECONDS, Field, NoEffect
+from tests.chaos.nemesis import Step
+from tests.chaos.workload import MIXED
+from tests.support.cluster import Node
+
+TOPICS = [MIXED.topic]
+"""The other faults expect their topics to stay on the three voters."""
+MAX_OBSERVERS = 3
+
+
+async def retried(field: Field, call):
+    """Repeat `call(admin)` until it succeeds, as an operator would while brokers restart and topics change."""
+    admin, last = (await field.cluster.client()).admin, None
+    try:
+        async with asyncio.timeout(RECOVERY_SECONDS):
+            while True:
+                try:
+                    return await call(admin)
+                except FlyqError as error:
+                    last = error
+                await asyncio.sleep(0.2)
+    except TimeoutError:
+        raise TimeoutError(f"an admin operation did not complete; last error: {last!r}") from None
+
+
+async def add_broker(field: Field, step: Step) -> None:
+    """Add an observer on a voter's host, whose network faults it shares."""
+    cluster, fs = field.cluster, OsFileSystem()
+    if len(cluster.observers) == MAX_OBSERVERS:
+        raise NoEffect("there are enough observers")
+    await field.calm()
+    number, neighbour = next(cluster.unused_ids), step.random().choice(field.nodes)
+    await retried(field, lambda admin: admin.add_broker(number))
+    described = await retried(field, lambda admin: admin.describe_cluster())
+    ports = [port for port in free_ports(len(cluster.ports) + 4) if port not in cluster.ports][:4]
+    cluster.ports += ports
+    broker = parse_broker(":".join(map(str, [f"{number}@{neighbour.host}", *ports[:3]])))._replace(kafka_port=ports[3])
+    write_broker(fs, plan_join(fs, str(cluster.folder), described, broker, datetime.datetime.now(datetime.UTC)))
+    node = cluster.observers[number] = Node(cluster, number, neighbour.host, ports[0])
+    node.network = neighbour.network
+    await node.start()
+
+
+async def _start(make_plan, throttle: int, admin) -> list:
+    if plan := await make_plan(admin):
+        await admin.reassign_partitions(plan, throttle=throttle)
+    return await admin.list_reassignments(TOPICS)
+
+
+async def _move(field: Field, step: Step, make_plan, *, cancel: bool = False) -> None:
+    """Start slow moves, kill a broker that takes part in one, then cancel them or raise the throttle."""
+    moves = await retried(field, partial(_start, make_plan, 16 * KIB))
+    if moves:
+        draw = step.random()
+        move = draw.choice(moves)
+        node = field.cluster.brokers[draw.choice(sorted({*move.original, *move.target}))]
+        await node.kill()
+        field.say(f"killed {node!r} during {len(moves)} moves, such as {move.original} to {move.target}")
+        field.kills_during_moves += 1
+        await asyncio.sleep(step.hold)
+        await node.launch()
+    if cancel:
+        await retried(field, lambda admin: admin.cancel_reassignments())
+    else:
+        await retried(field, partial(_start, lambda admin: admin.list_reassignments(), 2 * MIB))
+    if not moves:
+        raise NoEffect("no move was in progress")
+
+
+async def reassign(field: Field, step: Step, *, cancel: bool = False) -> None:
+    """Move each partition to three random brokers."""
+    if not field.cluster.observers:
+        await add_broker(field, step)
+    await field.calm()
+    draw, brokers = step.random(), sorted(field.cluster.brokers)
+    targets = {tp: draw.sample(brokers, 3) for tp in await field.cluster.partitions() if tp.topic in TOPICS}
+    await _move(field, step, lambda _: asyncio.sleep(0, targets), cancel=cancel)
+
+
+async def change_replication_factor(field: Field, step: Step) -> None:
+    """Lower it to two, then raise it to three or four."""
+    await field.calm()
+    await retried(field, partial(_start, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=2), 0))
+    await retried(field, lambda admin: admin.wait_for_reassignments())
+    factor = min(step.random().choice((3, 4)), len(field.cluster.brokers))
+    await _move(field, step, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=factor))
+
+
+async def rebalance(field: Field, step: Step) -> None:
+    """Spread replicas evenly."""
+    await field.calm()
+    await _move(field, step, lambda admin: admin.plan_reassignments(TOPICS))
+
+
+async def decommission(field: Field, step: Step) -> None:
+    """Drain and remove an observer."""
+    if not field.cluster.observers:
+        raise NoEffect("there is no observer")
+    await field.calm()
+    await retried(field, partial(_start, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=3), 0))
+    await retried(field, lambda admin: admin.wait_for_reassignments())
+    number, node = step.random().choice(sorted(field.cluster.observers.items()))
+    await retried(field, lambda admin: admin.drain_broker(number))
+
+    def drain(admin):
+        return admin.plan_reassignments(drain=[number])
+
+    async def drained(admin) -> None:
+        await _start(drain, 0, admin)
+        await admin.wait_for_reassignments()
+
+    try:
+        await _move(field, step, drain)
+    except NoEffect as why:
+        field.say(str(why))
+    await field.calm()
+    await retried(field, drained)
+    await retried(field, lambda admin: admin.remove_broker(number))
+    await node.gone()
+    del field.cluster.observers[number]
+
+
+FAULTS = {
+    "add-broker": add_broker,
+    "reassign": reassign,
+    "cancel-reassignment": partial(reassign, cancel=True),
+    "replication-factor": change_replication_factor,
+    "rebalance": rebalance,
+    "decommission": decommission,
+}
