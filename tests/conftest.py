@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from flyq.testing import pytest_plugin
 from tests.support.ahead import Ahead
 from tests.support.seed import SEED
 
@@ -30,6 +31,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     config.pluginmanager.register(Ahead(), "ahead")
+    if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
+        config.pluginmanager.register(pytest_plugin)
 
 
 @pytest.hookimpl(tryfirst=True)

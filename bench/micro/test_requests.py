@@ -15,6 +15,7 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.cli.common.runtime import loop_factory
 from flyq.client.api import connect
+from flyq.host.allocator import reuse_freed_memory
 from flyq.host.filesystem import Buffer
 from flyq.model.messages.core import (
     ApiVersionsRequest,
@@ -135,6 +136,7 @@ def client(tmp_path: Path) -> Iterator[Client]:
         return Client(asyncio.get_running_loop(), broker)
 
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        reuse_freed_memory()  # as `flyq serve` does
         broker = Broker(config)
         runner.run(broker.start())
         try:

@@ -18,7 +18,6 @@ from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
 from flyq.gateway.origin import split_host
 from flyq.gateway.protocol import GatewayCounts
-from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
@@ -87,7 +86,6 @@ class Broker:
     async def start(self) -> None:
         """Returns when it serves. Raises `FlyqError` saying what is wrong and what to do; nothing is left open then."""
         config = self._config
-        reuse_freed_memory()
         setup = await asyncio.to_thread(peer_setup, config, self._fs, self._clock)
         if setup is not None and setup.tls is not None:
             await asyncio.to_thread(self._peer_check.attach, setup.tls)

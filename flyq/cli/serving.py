@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import note
+from flyq.host.allocator import reuse_freed_memory
 from flyq.host.process import raise_open_files_limit
 from flyq.model.errors import BrokerUnreachable, FlyqError
 
@@ -21,7 +22,7 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 def create_broker(config: BrokerConfig) -> Broker:
-    """A broker, not started, with the process set up for it: logging, open files, the garbage collector."""
+    """A broker, not started, with the process set up for it: logging, open files, allocator, garbage collector."""
     gc.disable()  # what modules make stays for ever: the collector need not look at it, now or in any later pause
     try:
         from flyq.app.broker import Broker
@@ -31,6 +32,7 @@ def create_broker(config: BrokerConfig) -> Broker:
     finally:
         gc.enable()
     raise_open_files_limit()
+    reuse_freed_memory()
     setup_logging(config.telemetry.log_level, config.telemetry.log_format)
     return Broker(config)
 

@@ -3,52 +3,92 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
-import signal
+import subprocess
 from collections.abc import Mapping, Sequence
+from typing import IO
 
 _TAIL_BYTES = 64 * 1024
+_POLL_SECONDS = 0.02
+
+# The watchdog reads the child's PID from a pipe and kills the child when that pipe closes, however the parent exits.
+# It is a separate process because the child may be suspended. The child writes its PID itself, before it starts.
+_WATCHDOG = 'read pid || exit; read end; kill -9 "$pid"'
+_LAUNCHER = 'echo $$ >&0 && exec "$@" </dev/null'
+_pipes: set[IO[bytes]] = set()
+
+
+def _close_inherited_pipes() -> None:
+    while _pipes:
+        _pipes.pop().close()
+
+
+os.register_at_fork(after_in_child=_close_inherited_pipes)
 
 
 class Child:
-    """A process that was started here: nothing else is ever signalled. It has a session of its own, so that Ctrl-C
-    reaches its parent alone, which ends it in its own order."""
+    """A process that never outlives its parent. It has its own session, so that Ctrl-C reaches only the parent.
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    asyncio's subprocesses are not used because they depend on the application's event loop policy.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes], watchdog: subprocess.Popen[bytes]) -> None:
         self._process = process
+        self._watchdog = watchdog
 
     @classmethod
-    async def start(cls, command: Sequence[str], words: str, environment: Mapping[str, str]) -> Child:
-        """Run `command` with this environment and nothing else of ours; its output is added to the file `words`.
-        Raises `OSError`."""
-        fd = os.open(words, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
+    async def start(cls, command: Sequence[str], log: str, environment: Mapping[str, str]) -> Child:
+        """Run `command` with only this environment and append its output to the file `log`. Raises `OSError`."""
+        fd = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
         try:
-            process = await asyncio.create_subprocess_exec(
-                *command,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=fd,
-                stderr=fd,
-                env=dict(environment),
-                start_new_session=True,
-            )
+            watchdog = _shell([_WATCHDOG], subprocess.PIPE, subprocess.DEVNULL, {})
+            assert watchdog.stdin is not None
+            _pipes.add(watchdog.stdin)
+            try:
+                return cls(_shell([_LAUNCHER, "sh", *command], watchdog.stdin.fileno(), fd, environment), watchdog)
+            except BaseException:
+                _stop_watchdog(watchdog)
+                raise
         finally:
             os.close(fd)
-        return cls(process)
 
     @property
     def pid(self) -> int:
         return self._process.pid
 
+    def send_signal(self, number: int) -> None:
+        """Send a signal, unless the process has exited."""
+        self._process.send_signal(number)
+
     async def wait(self) -> int:
-        """Its exit code, once it has ended; the negative number of the signal that ended it."""
-        return await self._process.wait()
+        """Return the exit code, or the negated number of the fatal signal."""
+        while (code := self._process.poll()) is None:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_SECONDS)
+        _stop_watchdog(self._watchdog)
+        return code
 
     async def kill(self) -> None:
-        """kill -9, and wait for the end; fine when it has ended."""
-        with contextlib.suppress(ProcessLookupError):
-            self._process.send_signal(signal.SIGKILL)
-        await self._process.wait()
+        """Send SIGKILL, unless the process has exited, and wait for it."""
+        self._process.kill()
+        try:
+            await self.wait()
+        except asyncio.CancelledError:
+            _stop_watchdog(self._watchdog)
+            self._process.wait()
+            raise
+
+
+def _shell(script: list[str], stdin: int, output: int, environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    command = ["/bin/sh", "-c", *script]
+    return subprocess.Popen(command, stdin=stdin, stdout=output, stderr=output, env=environment, start_new_session=True)
+
+
+def _stop_watchdog(watchdog: subprocess.Popen[bytes]) -> None:
+    assert watchdog.stdin is not None
+    watchdog.kill()
+    watchdog.wait()
+    _pipes.discard(watchdog.stdin)
+    watchdog.stdin.close()
 
 
 def last_lines(path: str, count: int) -> list[str]:

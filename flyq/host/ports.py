@@ -6,24 +6,39 @@ import contextlib
 import errno
 import random
 import socket
+from collections.abc import Iterator
 
 LOWEST, HIGHEST = 20_000, 32_000
 """Below the ports that the kernel gives to outgoing connections: one of those would be taken while a broker is down."""
 _TRIES = 50
+_random = random.SystemRandom()  # parallel test workers often seed the global generator identically
 
 
 def free_ports(count: int) -> list[int]:
-    """TCP ports of 127.0.0.1 that nobody listens on. All are held until the last is found, so that none comes twice.
-    Raises `OSError` (EADDRNOTAVAIL) when there are too few."""
+    """Distinct TCP ports of 127.0.0.1 that are neither in use nor reserved. Raises `OSError` if there are too few."""
+    with reserved_ports(count) as ports:
+        return ports
+
+
+@contextlib.contextmanager
+def reserved_ports(count: int) -> Iterator[list[int]]:
+    """Like `free_ports`, but neither function returns these ports in any process until the block ends.
+
+    The reservation is a UDP socket on the same port, which leaves the TCP port available.
+    """
     found: list[int] = []
     with contextlib.ExitStack() as held:
-        for port in random.sample(range(LOWEST, HIGHEST), _TRIES * count):
-            candidate = held.enter_context(socket.socket())
+        for port in _random.sample(range(LOWEST, HIGHEST), _TRIES * count):
+            reservation = held.enter_context(socket.socket(type=socket.SOCK_DGRAM))
             try:
-                candidate.bind(("127.0.0.1", port))
+                reservation.bind(("127.0.0.1", port))
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
             except OSError:
+                reservation.close()
                 continue
             found.append(port)
             if len(found) == count:
-                return found
+                yield found
+                return
     raise OSError(errno.EADDRNOTAVAIL, f"fewer than {count} of the ports from {LOWEST} to {HIGHEST - 1} are free")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from flyq.host.filesystem import File
+from flyq.host.os_filesystem import OsFile, OsFileSystem
 
 
 @contextmanager
@@ -12,3 +16,24 @@ def temporary_directory(prefix: str) -> Iterator[str]:
     """A new empty folder whose name begins so; removed at the end of the block, with whatever is in it."""
     with tempfile.TemporaryDirectory(prefix=prefix, ignore_cleanup_errors=True) as folder:
         yield folder
+
+
+class _UnflushedFile(OsFile):
+    def sync(self) -> None:
+        pass
+
+
+class UnflushedFileSystem(OsFileSystem):
+    """Skips flushes. Only for temporary directories, whose data need not survive a power failure."""
+
+    def open_append(self, path: str, *, exclusive: bool = False) -> File:
+        return _UnflushedFile(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | (os.O_EXCL if exclusive else 0))
+
+    def sync_dir(self, path: str) -> None:
+        pass
+
+    def sync_all(self, path: str) -> None:
+        pass
+
+    def write_back(self, path: str) -> None:
+        pass

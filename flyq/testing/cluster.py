@@ -6,8 +6,9 @@ import asyncio
 import contextlib
 import datetime
 import os
+import signal
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -16,8 +17,15 @@ from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
 from flyq.host.child import Child, last_lines
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.ports import free_ports
-from flyq.model.errors import FlyqError, InvalidReplicationFactor, InvalidRequest, NotAvailable, UnknownBroker
+from flyq.host.ports import reserved_ports
+from flyq.model.errors import (
+    FlyqError,
+    InvalidReplicationFactor,
+    InvalidRequest,
+    NotAvailable,
+    UnknownBroker,
+    UsageError,
+)
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -45,6 +53,7 @@ class LocalCluster:
         size: Number of voters: 1, 3 or 5. `add_broker` adds further brokers.
         clock: Time source; the system clock by default.
         kafka: Also accept Kafka clients.
+        environment: Additional environment variables for the brokers.
 
     Attributes:
         ids: The broker IDs, starting at 1.
@@ -52,11 +61,22 @@ class LocalCluster:
         kafka_bootstrap: The same for Kafka clients; empty without `kafka`.
     """
 
-    def __init__(self, directory: str, size: int = 3, *, clock: Clock | None = None, kafka: bool = False) -> None:
+    def __init__(
+        self,
+        directory: str,
+        size: int = 3,
+        *,
+        clock: Clock | None = None,
+        kafka: bool = False,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
         self.ids = list(range(1, size + 1))
         self.bootstrap = ""
         self.kafka_bootstrap = ""
         self._kafka = kafka
+        self._environment = environment or {}
+        self._ports = contextlib.ExitStack()
+        self._paused: set[int] = set()
         self._directory = directory
         self._last_id = size
         self._leaving: set[int] = set()
@@ -81,7 +101,7 @@ class LocalCluster:
         await self._close()
 
     async def _start_all(self) -> None:
-        ports = free_ports(4 * len(self.ids))
+        ports = self._ports.enter_context(reserved_ports(4 * len(self.ids)))
         brokers = [
             f"{number}@127.0.0.1:{client}:{peer}:{raft}"
             for number, client, peer, raft in zip(self.ids, ports[::4], ports[1::4], ports[2::4], strict=True)
@@ -102,12 +122,15 @@ class LocalCluster:
             watcher.cancel()
         self._running.clear()
         await asyncio.gather(*(child.kill() for child in children), *watchers, return_exceptions=True)
+        self._ports.close()
         await self.disconnect()
 
     async def launch(self, broker_id: int) -> None:
         """Start a stopped broker without waiting. The caller's `FLYQ_*` variables are not passed on."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
-        command = [sys.executable, "-m", "flyq", "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
+        environment.update(self._environment)
+        # With -P, modules in the working directory cannot shadow the broker's imports.
+        command = [sys.executable, "-P", "-m", "flyq", "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
         try:
             child = await Child.start(command, self._log(broker_id), environment)
         except OSError as error:
@@ -131,8 +154,34 @@ class LocalCluster:
         return self._running[broker_id].pid
 
     async def kill(self, broker_id: int) -> None:
-        """Kill a running broker with SIGKILL."""
-        await self._running.pop(broker_id).kill()
+        """Kill a broker with SIGKILL, unless it has already stopped."""
+        self._paused.discard(broker_id)
+        if child := self._running.pop(broker_id, None):
+            await child.kill()
+
+    async def pause(self, broker_id: int) -> None:
+        """Suspend a broker with SIGSTOP."""
+        self._signal(broker_id, signal.SIGSTOP)
+        self._paused.add(broker_id)
+
+    async def resume(self, broker_id: int) -> None:
+        """Continue a paused broker."""
+        self._signal(broker_id, signal.SIGCONT)
+        self._paused.discard(broker_id)
+
+    def _signal(self, broker_id: int, number: int) -> None:
+        if broker_id not in self._running:
+            raise UsageError(f"broker {broker_id} is not running; restart it first")
+        self._running[broker_id].send_signal(number)
+
+    def is_running(self, broker_id: int) -> bool:
+        """Whether the broker is neither stopped nor paused."""
+        return broker_id in self._running and broker_id not in self._paused
+
+    def check(self) -> None:
+        """Raise `FlyqError` if a broker has exited unexpectedly."""
+        if self._ended is not None and self._ended.done():
+            raise self._ended.result()
 
     async def guard(self, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of `work`, or cancel it and raise `FlyqError` if a broker exits unexpectedly."""
@@ -147,11 +196,11 @@ class LocalCluster:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    def log_tails(self) -> str:
+    def log_tails(self, lines: int = _LOG_LINES) -> str:
         """The end of each broker's log."""
         parts = []
         for broker_id in self.ids:
-            parts += [f"-- broker {broker_id}", *last_lines(self._log(broker_id), _LOG_LINES)]
+            parts += [f"-- broker {broker_id}", *last_lines(self._log(broker_id), lines)]
         return "\n".join(parts)
 
     def _log(self, broker_id: int) -> str:
@@ -212,8 +261,7 @@ class LocalCluster:
 
         await self._until(admitted, f"broker {broker_id} is added", fatal=_REFUSALS)
         cluster = await admin.describe_cluster()
-        used = {at.port for each in cluster.brokers for at in each.endpoints.values()}  # also by killed brokers
-        ports = [port for port in free_ports(len(used) + 4) if port not in used]
+        ports = self._ports.enter_context(reserved_ports(4))
         broker = parse_broker(f"{broker_id}@127.0.0.1:" + ":".join(map(str, ports[:3])))
         broker = broker._replace(kafka_port=ports[3] if self._kafka else 0)
         now = datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
