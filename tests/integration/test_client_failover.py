@@ -602,3 +602,23 @@ async def test_the_storm_notices_a_producer_without_numbers(monkeypatch: pytest.
             return
         assert not failed, "it is that check which notices"
     raise AssertionError("nothing was noticed")
+
+
+async def test_a_hint_for_a_deleted_topic_does_not_apply_to_its_successor(cluster: FakeCluster) -> None:
+    """Its leader epoch would outrank all metadata of the new topic, and the partition would stay unwritable."""
+    async with flyq.connect(cluster.bootstrap) as client, client.producer() as producer:
+        await producer.send_and_wait("t", b"a", partition=0)
+        broker, handle = cluster.brokers[1], cluster.brokers[1].handle
+
+        async def respond_after_recreation(api, message, payload):
+            if api is not apis.PRODUCE:
+                return await handle(api, message, payload)
+            del broker.handle
+            cluster.add_topic("t", 3)
+            await client._open_cluster().refresh(["t"], avoid=[1])
+            refusal = e.NotLeader("moved", {"leader": 2, "leader_epoch": 7})
+            return m.ProduceResponse([m.ProduceResult(**error_fields(refusal))]), ()
+
+        broker.handle = respond_after_recreation
+        await asyncio.wait_for(producer.send_and_wait("t", b"b", partition=0), HANG_SECONDS)
+    assert cluster.values(0) == [b"b"]

@@ -33,6 +33,7 @@ from flyq.model.errors import (
     UnknownTopic,
     UnsupportedVersion,
 )
+from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import Message
 from flyq.model.names import check_topic_name
 from flyq.protocol import apis
@@ -396,9 +397,11 @@ class Cluster:
         found: TopicView = await self.retrying(ask, timeout=timeout)
         return found
 
-    def take_hint(self, topic: str, partition: int, error: FlyqError) -> None:
-        """A refusal may name the leader: `leader`, `leader_epoch`, `host`, `port` in its details."""
-        self.cache.take_hint(topic, partition, error.details)
+    def take_hint(self, tp: TopicPartition, topic_id: int, error: FlyqError) -> None:
+        """Use the leader that an error names, unless the topic was recreated, which restarts leader epochs."""
+        view = self.cache.topics.get(tp.topic)
+        if view is not None and view.topic_id == topic_id:
+            self.cache.take_hint(tp.topic, tp.partition, error.details)
 
     async def _age(self) -> None:
         """Look again at what is used, now and then: leaders move and topics grow without an error telling."""

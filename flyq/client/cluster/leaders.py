@@ -145,7 +145,7 @@ def _classify(cluster: Cluster, led: LeaderRef, result: R) -> R | FlyqError:
         return result
     error = error_from_code(result.error, result.message, result.details)
     if isinstance(error, MetadataError):
-        cluster.take_hint(led.tp.topic, led.tp.partition, error)
+        cluster.take_hint(led.tp, led.topic_id, error)
     return error
 
 

@@ -345,7 +345,7 @@ class Fetcher:
             self.resolver.out_of_range(state, error)
         elif error.retriable:
             if isinstance(error, MetadataError):
-                self._cluster.take_hint(state.tp.topic, state.tp.partition, error)
+                self._cluster.take_hint(state.tp, state.topic_id, error)
             self._put_off(state, error, now, broker, epoch)
         else:
             self.state.failed(ticket, type(error)(f"{state.tp}: {error.message}", error.details), now)

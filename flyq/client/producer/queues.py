@@ -18,11 +18,12 @@ class PartitionQueue:
 
     __slots__ = (
         "attempts", "batches", "identity", "in_flight", "last_error", "next_sequence", "open", "partition", "retry_at",
-        "stale", "topic",
+        "stale", "topic", "topic_id",
     )  # fmt: skip
 
     def __init__(self, topic: TopicQueues, partition: int) -> None:
         self.topic = topic
+        self.topic_id = topic.view.topic_id
         self.partition = partition
         self.batches: deque[Batch] = deque()
         self.open: Batch | None = None

@@ -398,7 +398,7 @@ class Sender:
                 continue
             error = error_from_code(result.error, result.message, result.details)
             if isinstance(error, MetadataError):
-                self._cluster.take_hint(queue.topic.name, queue.partition, error)
+                self._cluster.take_hint(queue.tp, queue.topic_id, error)
             elif isinstance(error, RecordTooLarge) and not self._stopped:
                 self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes is another by now
             self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
