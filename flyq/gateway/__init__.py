@@ -1,1 +1,1 @@
-"""The client port: the native protocol upgrade, health, metrics, read-only REST and the dashboard."""
+"""The client port: the native protocol upgrade, health, metrics, REST and the dashboard."""

@@ -21,6 +21,7 @@ from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response, json_response
 from flyq.gateway.rest.live import LiveStreams
+from flyq.gateway.rest.produce import RestProduce
 from flyq.gateway.rest.topics import Rest
 from flyq.gateway.slow_readers import check_response_budget
 from flyq.gateway.upgrade import Upgrade, address_of, session_of
@@ -46,7 +47,7 @@ from flyq.version import __version__
 _log = logging.getLogger("flyq.gateway")
 
 MAX_HTTP_BODY = 64 * KIB
-"""Nothing here reads a body; a handler that does must set its own limit."""
+"""Of the login form. Produce requests have their own limit."""
 HOME = "/ui/"
 """What people see first after their login."""
 
@@ -129,7 +130,6 @@ class Gateway:
         """Close HTTP connections; the upgraded ones are the registry's, which is closed before."""
         await self.stop_accepting()
         if self._runner is not None:
-            # what is left are requests of health and metrics, which take no time
             assert self._runner.server is not None
             await self._runner.server.shutdown(1.0)
             await self._runner.cleanup()
@@ -150,6 +150,7 @@ class Gateway:
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
                 *Rest(self._registry.handler, self._clock.wall_ms).routes(),
+                *RestProduce(self._registry, self._clock.wall_ms).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *Assets().routes(),
             ]
@@ -179,13 +180,14 @@ class Gateway:
         try:
             if self._who is not None:
                 (self._who.known if request.path in (*PAGES, "/v1/live") else self._who.note)(request)
-            return check_response_budget(self._registry, await metered(self._registry, request, handler))
+            result = await metered(self._registry, request, handler)
+            return result if request.method == "POST" else check_response_budget(self._registry, result)
         except FlyqError as error:
             return error_response(error) if self._who is None else _refused(request, error)
         except web.HTTPNotFound:
             return error_response(UnknownApi(f"path not found: {request.path[:200]}"), 404)
         except web.HTTPMethodNotAllowed as error:
-            response = error_response(InvalidRequest(f"{request.path[:200]} is read-only"), 405)
+            response = error_response(InvalidRequest(f"{request.path[:200]} does not allow {request.method}"), 405)
             response.headers["Allow"] = ", ".join(sorted(error.allowed_methods))
             return response
         except web.HTTPException as error:

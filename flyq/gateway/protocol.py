@@ -12,9 +12,10 @@ import logging
 import re
 from typing import Any, cast
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.web_protocol import RequestHandler
 
+from flyq.gateway.request_body import discard_body
 from flyq.gateway.responses import error_body, error_response
 from flyq.gateway.slow_readers import UnreadResponse
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotUpgraded
@@ -30,12 +31,13 @@ _log = logging.getLogger("flyq.gateway")
 MAX_LINE = 8 * KIB
 MAX_HEADERS = 64
 MAX_REQUEST_BYTES = 64 * KIB
-"""Head and body of one request; nothing here takes a body."""
+"""Head and body of one request, except for the body of a produce request."""
 MAX_EARLY_BYTES = 64 * KIB
 """Bytes of frames sent before the 101 that are kept; the socket is read no further then."""
 
 _UPGRADE_PATH = "/v1/binary"
 _UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
+_PRODUCE_PATH = re.compile(r"/v1/topics/[^/]+/records(\?|$)")
 _HEAD_END = b"\r\n\r\n"
 _KAFKA_START = re.compile(rb"\0\0..\0[\x03\x11\x12]\0", re.DOTALL)
 """The size, key and version of a Kafka client's first request: Metadata, SaslHandshake or ApiVersions."""
@@ -68,8 +70,8 @@ class GatewayProtocol(RequestHandler):
     """One connection until it is upgraded, or for good when it speaks HTTP."""
 
     __slots__ = (
-        "_counted", "_counts", "_kept", "_last", "_paced", "_registry", "_seen_requests", "_state", "_unparsed",
-        "_unread", "binding", "session",
+        "_counted", "_counts", "_kept", "_last", "_paced", "_produce_body", "_registry", "_seen_requests", "_state",
+        "_unparsed", "_unread", "binding", "session",
     )  # fmt: skip
 
     def __init__(
@@ -106,6 +108,8 @@ class GatewayProtocol(RequestHandler):
         self._last = b""
         self._unparsed = 0
         self._seen_requests = 0
+        self._produce_body: StreamReader | None = None
+        """The body of the latest produce request, until its response is sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         made = cast(asyncio.Transport, transport)
@@ -169,9 +173,15 @@ class GatewayProtocol(RequestHandler):
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
         """Close after a refused upgrade: frames may follow it, so a proxy must not reuse the connection."""
-        if request.path == _UPGRADE_PATH:
+        unread = request.content is self._produce_body and not request.content.at_eof()
+        if unread or request.path == _UPGRADE_PATH:
             resp.force_close()
-        return await super().finish_response(request, resp, start_time)
+        result = await super().finish_response(request, resp, start_time)
+        if unread:
+            await discard_body(request)
+        if request.content is self._produce_body:
+            self._produce_body = None
+        return result
 
     def _check_start(self, data: bytes) -> None:
         """The first bytes say who is there; a few may be too few."""
@@ -223,19 +233,32 @@ class GatewayProtocol(RequestHandler):
             self._pass_http(data[length:])
 
     def _pass_http(self, data: bytes) -> None:
-        """Give aiohttp what may be a request, as long as it can become one: a loop that reads much at once would
-        otherwise pile it up before the first answer."""
-        if self.transport is None:
-            return
-        if self._seen_requests != self._request_count:
-            self._seen_requests = self._request_count
-            self._unparsed = 0
-        self._unparsed += len(data)
-        if self._unparsed > MAX_REQUEST_BYTES:
-            self._counts.bad_requests += 1
-            self._refuse(InvalidRequest(f"an HTTP request can have at most {MAX_REQUEST_BYTES} bytes"), 431)
-        else:
-            super().data_received(data)
+        """Pass data to aiohttp, and enforce `MAX_REQUEST_BYTES`. Flow control bounds the body of a produce request."""
+        while self.transport is not None:
+            body = self._produce_body
+            if body is not None and not body.is_eof():
+                self._feed(data)
+                return
+            if self._seen_requests != self._request_count:
+                self._seen_requests = self._request_count
+                self._unparsed = 0
+            room = MAX_REQUEST_BYTES - self._unparsed
+            allowed, data = data[:room], data[room:]
+            self._unparsed += len(allowed)
+            self._feed(allowed)
+            if not data:
+                return
+            if self._produce_body is body:
+                self._counts.bad_requests += 1
+                if body is None:  # otherwise the client would take this for the response to its write
+                    self._refuse(InvalidRequest(f"an HTTP request can have at most {MAX_REQUEST_BYTES} bytes"), 431)
+                self.force_close()
+
+    def _feed(self, data: bytes) -> None:
+        super().data_received(data)
+        for message, body in self._messages:
+            if getattr(message, "method", "") == "POST" and _PRODUCE_PATH.match(getattr(message, "path", "")):
+                self._produce_body = body
 
     def _keep(self, data: bytes) -> None:
         self._kept += data

@@ -27,6 +27,10 @@ _STATUS: dict[type[FlyqError], int] = {
     errors.InvalidRequest: 400,
     errors.InvalidConfig: 400,
     errors.MalformedFrame: 400,
+    errors.InternalTopic: 403,
+    errors.RecordTooLarge: 413,
+    errors.RejectedByValidator: 422,
+    errors.KeyRequired: 422,
     errors.NotUpgraded: 426,
     errors.NotAuthorized: 403,
     errors.AuthenticationFailed: 401,
@@ -54,9 +58,11 @@ def error_body(error: FlyqError) -> dict[str, Any]:
 
 def error_response(error: FlyqError, status: int | None = None) -> web.Response:
     """An error; its status says to plain HTTP tools what kind it is."""
-    if status is None:
-        status = _STATUS.get(type(error), 503 if error.retriable else 500)
-    return json_response(error_body(error), status)
+    return json_response(error_body(error), status or status_of(error))
+
+
+def status_of(error: FlyqError) -> int:
+    return _STATUS.get(type(error), 503 if error.retriable else 500)
 
 
 def whole(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:

@@ -53,6 +53,18 @@ def error_from_code(code: int, message: str, details: dict[str, Any] | None = No
     return cls(message, details)
 
 
+def may_be_written(error: FlyqError) -> bool:
+    """Return whether the records of a produce request that failed with `error` may be in the log (P5).
+
+    A plain `FlyqError` is an internal error, or one that this version does not know.
+    """
+    return (
+        isinstance(error, (ConnectionLost, RequestTimedOut, OutcomeUnknown, LogClosed))
+        or type(error) is FlyqError
+        or error.details.get("outcome") == "unknown"
+    )
+
+
 def error_table() -> dict[int, type[FlyqError]]:
     """A copy of the table, number to class (for documents and tests)."""
     return dict(_BY_CODE)

@@ -30,8 +30,8 @@ class ClientQuota(Protocol):
         """Seconds until it may ask for more."""
         ...
 
-    def received(self, size: int, now: float) -> None:
-        """A request of `size` bytes came."""
+    def received(self, size: int, now: float, requests: int = 1) -> None:
+        """Charge `size` received bytes. `requests` is 0 for further bytes of a request."""
         ...
 
     def sent(self, size: int, now: float) -> None:

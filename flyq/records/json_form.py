@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from typing import Any
 
+from flyq.model.errors import UsageError
 from flyq.records.message import Headers
 
 
@@ -16,6 +17,23 @@ def json_bytes(data: bytes | None) -> Any:
         return data.decode()
     except UnicodeDecodeError:
         return {"base64": base64.b64encode(data).decode()}
+
+
+def bytes_from_json(what: str, value: Any) -> bytes | None:
+    """The inverse of `json_bytes`. Raises `UsageError`, which calls the value `what`."""
+    if value is None:
+        return None
+    if isinstance(value, str):
+        try:
+            return value.encode()
+        except UnicodeEncodeError:
+            raise UsageError(f"{what} cannot be encoded as UTF-8") from None
+    if isinstance(value, dict) and list(value) == ["base64"] and isinstance(value["base64"], str):
+        try:
+            return base64.b64decode(value["base64"], validate=True)
+        except ValueError:
+            raise UsageError(f"{what} is not valid base64") from None
+    raise UsageError(f'{what} must be text, null or {{"base64": "..."}}; write JSON inside a record as text')
 
 
 def json_headers(headers: Headers) -> list[list[Any]]:

@@ -59,8 +59,8 @@ class ClientQuota:
         """Seconds until more may be asked; 0 = now."""
         return max((bucket.wait(now) for account in self._now(now) for bucket in account.rates.values()), default=0.0)
 
-    def received(self, size: int, now: float) -> None:
-        self._take(REQUESTS, 1, now)
+    def received(self, size: int, now: float, requests: int = 1) -> None:
+        self._take(REQUESTS, requests, now)
         self._take(BYTES_IN, size, now)
 
     def sent(self, size: int, now: float) -> None:

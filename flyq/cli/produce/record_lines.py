@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 import codecs
 import re
 from collections.abc import Callable, Iterator
@@ -16,6 +14,7 @@ from flyq.cli.common.record_format import split_tokens, unescape
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.text import BYTE_ORDER_MARKS
+from flyq.records.json_form import bytes_from_json
 from flyq.records.message import Message
 
 MAX_LINE = MAX_BATCH_BYTES
@@ -151,9 +150,11 @@ def parse_json(line: bytes) -> Message:
         if record.key is None and not record.headers:
             raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
         record.value = None
-    headers = [(name, _plain("a header", value)) for name, value in record.headers or ()]
+    headers = [(name, bytes_from_json("a header", value)) for name, value in record.headers or ()]
     timestamp = None if record.timestamp == -1 else record.timestamp  # a Kafka record without one
-    return Message(_plain("value", record.value), _plain("key", record.key), headers or None, timestamp)
+    return Message(
+        bytes_from_json("value", record.value), bytes_from_json("key", record.key), headers or None, timestamp
+    )
 
 
 def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
@@ -178,22 +179,6 @@ def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
         if "value" not in fields:
             raise UsageError(f'has no "value" field, and {name[:100]!r} would be lost; {_NO_VALUE_ADVICE}')
     return msgspec.convert({name: fields[name] for name in fields.keys() & _FIELDS}, JsonRecord)
-
-
-def _plain(what: str, value: Any) -> bytes | None:
-    if value is None:
-        return None
-    if isinstance(value, str):
-        try:
-            return value.encode()
-        except UnicodeEncodeError:
-            raise UsageError(f"{what} cannot be encoded as UTF-8") from None
-    if isinstance(value, dict) and list(value) == ["base64"] and isinstance(value["base64"], str):
-        try:
-            return base64.b64decode(value["base64"], validate=True)
-        except (binascii.Error, ValueError):
-            raise UsageError(f"{what} is not valid base64") from None
-    raise UsageError(f'{what} must be text, null or {{"base64": "..."}}; write JSON inside a record as text')
 
 
 def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes | None]) -> LineParser:

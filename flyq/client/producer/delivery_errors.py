@@ -7,19 +7,6 @@ from collections.abc import Iterable
 from flyq.client.events import Notifier
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
-from flyq.model.errors import ConnectionLost, FlyqError, LogClosed, OutcomeUnknown, RequestTimedOut
-
-
-def may_be_written(error: FlyqError) -> bool:
-    """Could the records of a request that ended like this be in the log (P5)? A log that was closed may have taken
-    them before; so may a broker that met a mistake of its own, or an error that this version does not know: both are
-    a plain `FlyqError`. One that stopped leading while the request waited (L1), or whose disk failed, tells it in the
-    details, and so does an answer that cannot be read."""
-    return (
-        isinstance(error, (ConnectionLost, RequestTimedOut, OutcomeUnknown, LogClosed))
-        or type(error) is FlyqError
-        or error.details.get("outcome") == "unknown"
-    )
 
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:

@@ -12,7 +12,7 @@ from flyq.client.cluster.metadata import PartitionView
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.compressor import Compressor, defer_compression
-from flyq.client.producer.delivery_errors import may_be_written, report, warn_of_duplicates
+from flyq.client.producer.delivery_errors import report, warn_of_duplicates
 from flyq.client.producer.failover import Failover, Outstanding
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
@@ -29,6 +29,7 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopic,
     error_from_code,
+    may_be_written,
 )
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
 from flyq.model.messages.core import Message, ProducePartition, ProduceRequest, ProduceResponse

@@ -23,6 +23,7 @@ from flyq.cli.produce.command import _parse_rate
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.client.records import ConsumerRecord
 from flyq.gateway.origin import split_host
+from flyq.gateway.rest.produce_input import parse_records
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError
 from flyq.model.topic_config import canonical_config
@@ -169,6 +170,12 @@ TARGETS = (
         "environment", _environment, [b"FLYQ_LISTEN__PORT=7\nFLYQ_LOG__RETENTION_MS=7d\nFLYQ_BOOTSTRAP_SERVERS=a:1"]
     ),
     Target("json-line", _json_line, [_JSON_LINE], tree=JSON),
+    Target(
+        "http-records",
+        lambda data: parse_records(data, 0),
+        [_JSON_LINE, b'{"records": [{"value": {"a": 1.0}, "key": {"base64": "/w=="}, "headers": {"h": null}}]}'],
+        tree=JSON,
+    ),
     Target("token-line", _token_line, [b"5;a=1,b;key:value"]),
     Target("format", text(_format), [b"%k:%v\\n", b"%t-%p@%o %h %d %s \\x41%%", b"json", b"value"]),
     Target("line-format", text(_line_format), [b"%k:%v,%h %d", b"%v", b"value"]),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import aiohttp
 import pytest
 
 from flyq.model.errors import InvalidRequest, QuotaExceeded
@@ -128,3 +129,18 @@ async def test_rest_clients_are_told_to_wait(secure: Any) -> None:
     head = answers[statuses.index(429)][1]
     assert "Retry-After: " in head
     assert (await secure.http("/livez", f"Authorization: Bearer {token}"))[0] == 200
+
+
+@pytest.mark.usefixtures("no_idle_credit")
+async def test_http_produce_is_authorized_and_its_body_is_charged(secure: Any) -> None:
+    await limited(secure, bytes_in_per_second=16 * KIB)
+    await secure.user("reader", [Acl("User:reader", Operation.READ, ResourceKind.TOPIC, "*")])
+    await secure.user("writer", [Acl("User:writer", Operation.WRITE, ResourceKind.TOPIC, "orders")])
+    url, record = f"https://127.0.0.1:{secure.port}/v1/topics/orders/records", {"value": "x" * 1_000_000}
+    async with secure.connect() as client, aiohttp.ClientSession() as http:
+        for user, status in [("", 401), ("reader", 403), ("writer", 200), ("batch", 200), ("batch", 429)]:
+            headers = {"Authorization": f"Bearer {await client.admin.create_token(user)}"} if user else {}
+            async with http.post(url, json=record, headers=headers, ssl=secure.tls) as response:
+                assert response.status == status, await response.text()
+    expect = ("Expect: 100-continue", "Content-Type: application/json", "Content-Length: 100")
+    assert (await secure.http("/v1/topics/orders/records", *expect, method="POST"))[0] == 401

@@ -10,7 +10,7 @@ from aiokafka.partitioner import DefaultPartitioner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.client.partitioner import PARTITIONERS, murmur2, python_murmur2
+from flyq.records.partitioner import PARTITIONERS, murmur2, python_murmur2
 
 
 @given(st.binary(max_size=40))

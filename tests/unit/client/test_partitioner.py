@@ -9,9 +9,9 @@ from fastcrc.crc32 import iscsi
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client import partitioner
 from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
 from flyq.model.errors import InvalidConfig
+from flyq.records import partitioner
 
 VECTORS = [  # key, CRC-32C, partition of 6, partition of 1000
     (b"", 0x00000000, 0, 0),

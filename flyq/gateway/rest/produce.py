@@ -1,0 +1,114 @@
+"""`POST /v1/topics/{name}/records`. Writes are not idempotent, so each is attempted only once."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, cast
+
+from aiohttp import web
+
+from flyq.gateway.dispatcher import RequestDispatcher
+from flyq.gateway.request_body import Body, BodyReader, defer_continue
+from flyq.gateway.responses import error_body, json_response, status_of
+from flyq.gateway.rest.produce_input import PartitionWrite, parse_records, plan_writes
+from flyq.gateway.upgrade import peer_of
+from flyq.model import limits
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, error_from_code, may_be_written
+from flyq.model.messages import core as m
+from flyq.net.registry import ConnectionRegistry
+from flyq.protocol import apis
+from flyq.protocol.request import Peer, Reply, Request
+
+_CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
+"""A page of another site cannot send these without a CORS preflight, which the broker refuses."""
+_INLINE_BYTES = 2 * limits.KIB
+"""Larger bodies are parsed in a thread."""
+
+
+class RestProduce:
+    """Produces records on behalf of HTTP clients."""
+
+    def __init__(self, registry: ConnectionRegistry, wall_ms: Callable[[], int]) -> None:
+        self._registry = registry
+        self._wall_ms = wall_ms
+        self._ask = RequestDispatcher(registry.handler)
+        self._bodies = BodyReader(registry)
+        self._parser = asyncio.Lock()  # more threads would only compete with the event loop for the GIL
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.post("/v1/topics/{name}/records", self.produce, expect_handler=defer_continue)]
+
+    async def produce(self, request: web.Request) -> web.Response:
+        """Validate the whole body, write it with acks=all, and report the outcome of each record."""
+        peer = peer_of(request)
+        message = m.MetadataRequest([request.match_info["name"]])
+        topic = (await self._ask(request, apis.METADATA, message, m.MetadataResponse))[0].topics[0]
+        if topic.error:
+            raise error_from_code(topic.error, topic.message, topic.details)
+        if request.content_type not in _CONTENT_TYPES:
+            raise web.HTTPUnsupportedMediaType(reason="Content-Type must be application/json; with curl, use --json")
+        if request.query:
+            raise InvalidRequest("this request takes no query parameters; set key and partition in each record")
+        async with self._bodies.read(request, peer) as body:
+            if len(body.data) <= _INLINE_BYTES:
+                writes = self._plan(body, topic)
+            else:
+                async with self._parser:
+                    writes = await asyncio.to_thread(self._plan, body, topic)
+                # Checked now, because the response to a write must not be replaced by an error.
+                if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
+                    raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
+            results: list[m.ProduceResult] = []
+            for start in range(0, len(writes), limits.MAX_PARTITIONS_PER_REQUEST):
+                results += await self._write(
+                    peer, topic, writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST], body
+                )
+            return _response(topic.name, writes, results)
+
+    def _plan(self, body: Body, topic: m.TopicInfo) -> list[PartitionWrite]:
+        records = parse_records(body.data, self._wall_ms())
+        body.data = bytearray()
+        return plan_writes(records, topic)
+
+    async def _write(
+        self, peer: Peer, topic: m.TopicInfo, writes: list[PartitionWrite], body: Body
+    ) -> list[m.ProduceResult]:
+        partitions = [m.ProducePartition(topic.topic_id, write.partition, len(write.batches)) for write in writes]
+        payload = memoryview(bytearray().join(write.batches for write in writes))
+        request = Request(apis.PRODUCE, apis.PRODUCE.max_version, 0, m.ProduceRequest(partitions), payload, peer)
+        try:
+            result = self._registry.handler(request)
+            reply = cast(Reply, await result if inspect.isawaitable(result) else result)
+        except FlyqError as error:
+            return [m.ProduceResult(**m.error_fields(error))] * len(writes)
+        if reply.settled is not None:
+            body.in_use.append(reply.settled)
+        return cast(m.ProduceResponse, reply.message).partitions
+
+
+def _response(topic: str, writes: list[PartitionWrite], results: list[m.ProduceResult]) -> web.Response:
+    rows: dict[int, dict[str, Any]] = {}
+    errors: list[FlyqError] = []
+    for write, result in zip(writes, results, strict=True):
+        if result.error:
+            errors.append(error := error_from_code(result.error, result.message, result.details))
+            outcome = "unknown" if may_be_written(error) else "not written"
+            row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
+            rows.update(dict.fromkeys(write.positions, row))
+        else:
+            for offset, position in enumerate(write.positions, result.base_offset):
+                rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written"}
+    body = {"topic": topic, "records": [rows[position] for position in range(len(rows))]}
+    if not errors:
+        return json_response(body)
+    cause = min(errors, key=lambda error: error.retriable)
+    counts = Counter(row["outcome"] for row in rows.values())
+    if counts["not written"] == len(rows):
+        return json_response(error_body(cause) | body, status_of(cause))
+    # HTTP clients take 207 for success, and many repeat a request after a 5xx, which would duplicate records.
+    message = f"{counts['written']} of {len(rows)} records were written, and {counts['unknown']} more may have been"
+    summary = error_body(cause)["error"] | {"message": f"{message}: {cause.message}", "retriable": False}
+    return json_response({"error": summary} | body, 409)

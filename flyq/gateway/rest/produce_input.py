@@ -1,0 +1,199 @@
+"""Convert the JSON body of a produce request to record batches. No I/O.
+
+Nested JSON stays undecoded, which preserves it exactly and keeps memory proportional to the size of the body.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import cache
+from itertools import islice, takewhile
+from random import Random
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import Raw
+
+from flyq.model.errors import InvalidRecord, InvalidRequest, RecordTooLarge, UnknownPartition, UsageError
+from flyq.model.limits import KIB
+from flyq.model.messages.core import TopicInfo
+from flyq.model.text import BYTE_ORDER_MARKS, Utf8Transcoder
+from flyq.records.builder import BatchBuilder, check_timestamp, record_size
+from flyq.records.json_form import bytes_from_json
+from flyq.records.message import Headers
+from flyq.records.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
+
+MAX_RECORDS = 10_000
+MAX_HEADERS = 50_000
+"""In all records of a request."""
+MAX_HEADERS_BYTES = 256 * KIB
+"""Of the JSON of one record's headers."""
+
+_ABSENT, _NULL = Raw(), Raw(b"null")
+_LINE = re.compile(rb"\S[^\r\n]*")
+_EXAMPLE = 'a record looks like {"key": "k", "value": "v"}'
+
+
+class InputRecord(NamedTuple):
+    """A validated record."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: Headers
+    timestamp: int
+    partition: int | None
+    size: int
+
+
+class PartitionWrite(NamedTuple):
+    """The batches for a partition, and the positions of their records in the request."""
+
+    partition: int
+    positions: list[int]
+    batches: bytearray
+
+
+class _Record(msgspec.Struct, forbid_unknown_fields=True):
+    value: Raw
+    key: Raw = _NULL
+    headers: Raw = _NULL
+    timestamp: int | None = None
+    partition: int | None = None
+    offset: int | None = None
+    topic: Raw = _ABSENT
+    cut: Raw = _ABSENT
+
+
+class _Page(msgspec.Struct, forbid_unknown_fields=True):
+    records: Raw
+    topic: Raw = _ABSENT
+    partitions: Raw = _ABSENT
+    cursor: Raw = _ABSENT
+    more: Raw = _ABSENT
+
+
+class _Base64(msgspec.Struct, forbid_unknown_fields=True):
+    base64: str
+
+
+_HEADERS = msgspec.json.Decoder(dict[str, Raw] | list[tuple[str, Raw]] | None)
+
+
+def parse_records(body: bytes | bytearray, now_ms: int) -> list[InputRecord]:
+    """Parse a record, an array, `{"records": [...]}` or JSON Lines. Raises `InvalidRequest` or `RecordTooLarge`."""
+    try:
+        if body.startswith(BYTE_ORDER_MARKS):
+            body = Utf8Transcoder("it").feed(bytes(body), final=True)
+        items = _split(body)
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, UsageError) as error:
+        raise InvalidRequest(f"the body must be JSON records in UTF-8: {error!s:.200}; {_EXAMPLE}") from None
+    if len(items) > MAX_RECORDS:
+        raise RecordTooLarge(f"a request can have at most {MAX_RECORDS} records", {"limit": MAX_RECORDS})
+    records, headers = [], 0
+    for position, item in enumerate(items):
+        try:
+            records.append(_record(item, now_ms))
+        except UnicodeDecodeError:
+            raise InvalidRequest(f"record {position} is not valid UTF-8", {"record": position}) from None
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise InvalidRequest(f"record {position}: {error!s:.200}; {_EXAMPLE}", {"record": position}) from None
+        except (InvalidRecord, UsageError) as error:
+            raise InvalidRequest(f"record {position}: {error.message:.200}", {"record": position}) from None
+        headers += len(records[-1].headers)
+        if headers > MAX_HEADERS:
+            raise RecordTooLarge(f"a request can have at most {MAX_HEADERS} record headers", {"limit": MAX_HEADERS})
+    return records
+
+
+def _split(body: bytes | bytearray) -> list[Raw]:
+    """Return the JSON of each record, up to one more than `MAX_RECORDS`."""
+    try:
+        document = msgspec.json.decode(body, type=Raw)
+    except msgspec.DecodeError as error:
+        if "trailing characters" not in str(error):
+            raise
+        view = memoryview(body)
+        return [Raw(view[line.start() : line.end()]) for line in islice(_LINE.finditer(body), MAX_RECORDS + 1)]
+    if memoryview(document)[:1] != b"[":
+        try:
+            document = msgspec.json.decode(document, type=_Page).records
+        except msgspec.ValidationError:
+            return [document]
+    if len(document) <= 64 * KIB:
+        return msgspec.json.decode(document, type=list[Raw])
+    return list(takewhile(len, msgspec.structs.astuple(_array_prefix().decode(document))))
+
+
+@cache
+def _array_prefix() -> msgspec.json.Decoder[Any]:
+    """A decoder that skips excess elements. A list's `max_length` is checked only after all are allocated."""
+    fields = [(f"item{number}", Raw, _ABSENT) for number in range(MAX_RECORDS + 1)]
+    return msgspec.json.Decoder(msgspec.defstruct("ArrayPrefix", fields, array_like=True))
+
+
+def _record(item: Raw, now_ms: int) -> InputRecord:
+    record = msgspec.json.decode(item, type=_Record)
+    if record.cut:
+        raise InvalidRecord('it has a "cut" field, so it is truncated; copy it with flyq consume -f json')
+    if len(record.headers) > MAX_HEADERS_BYTES:
+        raise InvalidRecord(f"headers can have at most {MAX_HEADERS_BYTES} bytes")
+    try:
+        pairs = _HEADERS.decode(record.headers) or ()
+    except msgspec.ValidationError:
+        raise InvalidRecord("headers must be an object or an array of [name, value] pairs") from None
+    headers = [(name, _bytes("a header", raw)) for name, raw in (pairs.items() if isinstance(pairs, dict) else pairs)]
+    key, value = _bytes("key", record.key), _bytes("value", record.value)
+    timestamp = now_ms if record.timestamp is None or record.timestamp == -1 else check_timestamp(record.timestamp)
+    # In a consumed record, the partition is that of the source topic.
+    partition = record.partition if record.offset is None else None
+    return InputRecord(key, value, headers, timestamp, partition, record_size(key, value, headers))
+
+
+def _bytes(what: str, raw: Raw) -> bytes | None:
+    first = memoryview(raw)[0]
+    if first in b'"n':
+        return bytes_from_json(what, msgspec.json.decode(raw))
+    if first in b"{":
+        with suppress(msgspec.ValidationError):
+            return bytes_from_json(what, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
+    str(raw, "utf-8")  # msgspec does not check the encoding of JSON that it skips
+    return bytes(raw)
+
+
+def plan_writes(records: list[InputRecord], topic: TopicInfo) -> list[PartitionWrite]:
+    """Partition and encode records as a producer does. Raises `UnknownPartition` or `RecordTooLarge`."""
+    partitioner = PARTITIONERS.get(topic.partitioner or DEFAULT_PARTITIONER)(Random())
+    count = len(topic.partitions)
+    positions: dict[int, list[int]] = {}
+    for position, record in enumerate(records):
+        partition = record.partition
+        if partition is None:
+            partition = partitioner.for_keyless(count) if record.key is None else partitioner.for_key(record.key, count)
+        if not 0 <= partition < count:
+            raise UnknownPartition(
+                f"record {position}: topic {topic.name!r} has partitions 0 to {count - 1}, not {partition}",
+                {"record": position},
+            )
+        positions.setdefault(partition, []).append(position)
+    return [
+        PartitionWrite(partition, chosen, _batches(records, chosen, topic.max_message_bytes))
+        for partition, chosen in positions.items()
+    ]
+
+
+def _batches(records: list[InputRecord], positions: list[int], limit: int) -> bytearray:
+    data, builder = bytearray(), BatchBuilder()
+    for position in positions:
+        record = records[position]
+        if len(builder) and builder.size + record.size > limit:
+            data += builder.build()
+            builder = BatchBuilder()
+        builder.append(record.key, record.value, record.headers, record.timestamp)
+        if builder.size > limit and (size := len(builder.build())) > limit:  # `builder.size` is an upper bound
+            raise RecordTooLarge(
+                f"record {position} takes {size} bytes, which exceeds the topic's max.message.bytes={limit}",
+                {"record": position, "size": size, "limit": limit},
+            )
+    data += builder.build()
+    return data

@@ -1,0 +1,150 @@
+"""Partitioners, selected by name in the topic configuration or the producer settings.
+
+By default, a key's partition is its unsigned CRC-32C modulo the partition count. Kafka clients use other hashes.
+Test vectors (key, hash, partition out of 6):
+
+    b""            0x00000000  0
+    b"a"           0xc1d04330  0
+    b"orders"      0x09a7c08a  2
+    b"123456789"   0xe3069283  3
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import repeat
+from operator import mod
+from random import Random
+from typing import Protocol, TypeAlias
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from flyq.host import accelerator
+from flyq.model.registry import Registry
+
+
+class Partitioner(Protocol):
+    """Chooses partitions for records. A producer creates one instance per topic.
+
+    Register a factory that takes a `random.Random` in the `flyq.partitioner` entry point group. In every method,
+    `count` is the topic's partition count (at least 1), and returned partitions must be in `range(count)`.
+    """
+
+    def for_key(self, key: bytes, count: int) -> int:
+        """Return the partition for a record with this `key`."""
+        ...
+
+    def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
+        """Return the partition for each of `keys`, in order."""
+        ...
+
+    def for_keyless(self, count: int) -> int:
+        """Return the partition for the next record without a key."""
+        ...
+
+    def keyless_run(self, count: int) -> bool:
+        """Return whether consecutive records without a key may stay on one partition until its batch is full."""
+        ...
+
+    def new_batch(self, count: int) -> None:
+        """Called when the batch chosen by `for_keyless` is full or sent, so the next may use another partition."""
+        ...
+
+
+PartitionerFactory: TypeAlias = Callable[[Random], Partitioner]
+PARTITIONERS: Registry[PartitionerFactory] = Registry("partitioner")
+
+
+class StickyKeyHash:
+    """With a key: by its hash. Without: one partition until its batch is full, then the next one, so that few
+    large batches go out instead of many small ones."""
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._at = -1
+
+    def for_key(self, key: bytes, count: int) -> int:
+        return crc32c(key) % count
+
+    def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
+        return list(map(mod, map(crc32c, keys), repeat(count)))
+
+    def for_keyless(self, count: int) -> int:
+        if not 0 <= self._at < count:
+            self._at = self._random.randrange(count)
+        return self._at
+
+    def keyless_run(self, count: int) -> bool:
+        return True
+
+    def new_batch(self, count: int) -> None:
+        self._at = (self._at + 1) % count if self._at >= 0 else self._random.randrange(count)
+
+
+class KeyHash(StickyKeyHash):
+    """With a key: by its hash. Without: each record to the next partition."""
+
+    def for_keyless(self, count: int) -> int:
+        self._at = self._random.randrange(count) if self._at < 0 else (self._at + 1) % count
+        return self._at
+
+    def keyless_run(self, count: int) -> bool:
+        return False
+
+    def new_batch(self, count: int) -> None:
+        pass
+
+
+class RoundRobin(KeyHash):
+    """Each record to the next partition, whatever its key."""
+
+    def for_key(self, key: bytes, count: int) -> int:
+        return self.for_keyless(count)
+
+    def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
+        return [self.for_keyless(count) for _ in keys]
+
+
+def python_murmur2(key: bytes) -> int:
+    """Return the 32-bit MurmurHash2 of `key` with Kafka's seed, without its sign bit."""
+    factor, mask = 0x5BD1E995, 0xFFFFFFFF
+    words, rest = divmod(len(key), 4)
+    state = 0x9747B28C ^ len(key)
+    for word in struct.unpack_from(f"<{words}I", key):
+        mixed = word * factor & mask
+        state = (state * factor ^ (mixed ^ mixed >> 24) * factor) & mask
+    if rest:
+        state = (state ^ int.from_bytes(key[-rest:], "little")) * factor & mask
+    state = (state ^ state >> 13) * factor & mask
+    return (state ^ state >> 15) & 0x7FFFFFFF
+
+
+if accelerator.ENABLED:
+    from flyq.records import _murmur2
+
+murmur2 = _murmur2.murmur2 if accelerator.ENABLED else python_murmur2
+
+
+class KafkaKeyHash(StickyKeyHash):
+    """Assigns keys with the hash function of a Kafka client."""
+
+    def __init__(self, hash_key: Callable[[bytes], int], random: Random) -> None:
+        super().__init__(random)
+        self._hash = hash_key
+
+    def for_key(self, key: bytes, count: int) -> int:
+        return self._hash(key) % count
+
+    def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
+        return list(map(mod, map(self._hash, keys), repeat(count)))
+
+
+DEFAULT_PARTITIONER = "sticky-key-hash"
+PARTITIONERS.register(DEFAULT_PARTITIONER, StickyKeyHash)
+PARTITIONERS.register("key-hash", KeyHash)
+PARTITIONERS.register("round-robin", RoundRobin)
+PARTITIONERS.register("kafka-murmur2", partial(KafkaKeyHash, murmur2))
+PARTITIONERS.register("kafka-crc32", partial(KafkaKeyHash, zlib.crc32))
