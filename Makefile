@@ -1,7 +1,8 @@
 # Every target sets up .venv itself and needs only Python 3.11 or newer.
 #   make demo             send the standard library through three brokers, kill leaders, compare every file
-#   make test             tests of every area, about five minutes                ARGS="-k words"
+#   make test             tests of every area, about seven minutes               ARGS="-k words"
 #   make test-slow        all other tests
+#   make test-pure        client, record and protocol tests without the accelerator
 #   make lint             ruff, mypy and the import contracts
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
 #   make sim              simulate storage, Raft, replication and groups         SEEDS=200 SEED= STEPS=1500
@@ -43,7 +44,7 @@ BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow lint kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
+.PHONY: demo test test-slow test-pure lint kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -54,6 +55,10 @@ test: $(VENV)/.installed-test
 
 test-slow: $(VENV)/.installed-test
 	$(PY) -m tests.run_all -m slow $(ARGS)
+
+test-pure: $(VENV)/.installed-test
+	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_all -m "not slow" tests/unit/client tests/unit/records tests/unit/protocol \
+		tests/integration/test_client_*.py tests/integration/sync tests/integration/test_mixed_formats.py tests/integration/kafka/test_data.py $(ARGS)
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest tests/architecture/test_lint.py tests/architecture/test_layers.py $(ARGS)
