@@ -57,16 +57,16 @@ encode = dumps
 """Encode plain values (maps, arrays, strings, bytes, ints, floats, booleans, null) in definite form."""
 
 
-def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH) -> Any:
-    """The one CBOR item that `data` holds. Raises `MalformedCbor`."""
+def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH, immutable: bool = False) -> Any:
+    """The one CBOR item that `data` holds, with tuples for arrays if `immutable`. Raises `MalformedCbor`."""
     stream = io.BytesIO(data)
-    value = decode_next(stream, max_depth=max_depth)
+    value = decode_next(stream, max_depth=max_depth, immutable=immutable)
     if stream.tell() != len(data):
         raise MalformedCbor(f"{len(data) - stream.tell()} bytes follow the CBOR item")
     return value
 
 
-def decode_next(stream: io.BytesIO, *, max_depth: int) -> Any:
+def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) -> Any:
     """The CBOR item at the stream's position, which is behind it afterwards. Raises `MalformedCbor`.
 
     It says something about the bytes only: `max_depth` is counted and lengths are believed as far as there are bytes,
@@ -82,7 +82,7 @@ def decode_next(stream: io.BytesIO, *, max_depth: int) -> Any:
         strict_hashable_types=True,
     )
     try:
-        return decoder.decode()
+        return decoder.decode(immutable=immutable)
     except MalformedCbor:
         raise
     except (CBORError, ValueError, TypeError, OverflowError) as error:

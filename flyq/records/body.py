@@ -146,7 +146,7 @@ def decode_body(body: Buffer, record_count: int) -> Columns:
 def _small_body(body: Buffer, count: int) -> Columns | None:
     """Decode all columns in one call. Return None if they must be decoded one by one to name an error."""
     try:
-        found = _typed(decode(body, max_depth=4))
+        found = _typed(decode(body, max_depth=4, immutable=True))  # tuples cost the garbage collector less
     except (MalformedCbor, msgspec.ValidationError):
         return None
     keys, values, headers = found.keys, found.values, cast("list[Headers | None] | None", found.headers)
