@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
+from collections.abc import Iterable, Sized
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -149,12 +150,12 @@ class Call:
         assert reply is not None and isinstance(reply.message, response)
         return reply.message
 
-    def throttle_ms(self) -> int:
-        """Return how long the client must wait to be within its rate quotas."""
+    def throttle_ms(self, payload: Iterable[Sized] = ()) -> int:
+        """Return how long the client must wait to be within its rate quotas, once it has received `payload`."""
         meter = self.broker.registry.meter
         if meter is None:
             return 0
-        wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time())
+        wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)))
         return min(math.ceil(wait * 1000), 2**31 - 1)
 
     def nodes(self) -> dict[int, Node]:

@@ -23,11 +23,11 @@ class TokenBucket:
         self._level = self._now(now) - amount
         self._at = now
 
-    def wait(self, now: float) -> float:
-        """Seconds until there is no debt; 0 = there is none."""
+    def wait(self, now: float, amount: float = 0) -> float:
+        """Seconds until there is no debt, were `amount` taken now; 0 = there is none."""
         if self.rate <= 0:
             return LONGEST
-        level = self._now(now)
+        level = self._now(now) - amount
         return 0.0 if level >= 0 else min(LONGEST, -level / self.rate)
 
     def has(self, amount: float, now: float) -> bool:

@@ -26,8 +26,8 @@ _LOOK_SECONDS = 1.0
 class ClientQuota(Protocol):
     """Whose quotas count; `flyq.security.quotas.ClientQuota` is the real one. Times are the loop's."""
 
-    def wait(self, now: float) -> float:
-        """Seconds until it may ask for more."""
+    def wait(self, now: float, sending: int = 0) -> float:
+        """Seconds until it may ask for more, counting `sending` response bytes that are not charged yet."""
         ...
 
     def received(self, size: int, now: float, requests: int = 1) -> None:

@@ -55,9 +55,10 @@ class ClientQuota:
         self._version = -1
         self._accounts: tuple[Account, ...] = ()
 
-    def wait(self, now: float) -> float:
-        """Seconds until more may be asked; 0 = now."""
-        return max((bucket.wait(now) for account in self._now(now) for bucket in account.rates.values()), default=0.0)
+    def wait(self, now: float, sending: int = 0) -> float:
+        """Seconds until the next request may start, counting `sending` response bytes that are not charged yet."""
+        rates = (rate for account in self._now(now) for rate in account.rates.items())
+        return max((bucket.wait(now, sending if name == BYTES_OUT else 0) for name, bucket in rates), default=0.0)
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
         self._take(REQUESTS, requests, now)

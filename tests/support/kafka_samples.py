@@ -7,6 +7,9 @@ from typing import Any
 
 from flyq.kafka.api import Api
 from flyq.kafka.codec import Message, fields
+from flyq.kafka.handlers import acls, cluster, configs, topics, users
+
+ADMIN_APIS = (*topics.APIS, *configs.APIS, *cluster.APIS, *acls.APIS, *users.APIS)
 
 
 def served_versions(api: Api) -> range:

@@ -94,7 +94,7 @@ class RequestAuthorizer:
         if remote:
             return handle(request)
         if permission.listing is not None:
-            return self._listed(request, permission, permission.listing, handle)
+            return self._listed(request, operation, permission.listing, handle)
         if permission.each is None:
             return handle(request)
         refused = self._refused_items(operation, request, permission.each)
@@ -213,10 +213,10 @@ class RequestAuthorizer:
     # -- listings -----------------------------------------------------------------------------------------
 
     def _listed(
-        self, request: ServiceRequest, permission: Permission, listing: Listing, handle: ServiceHandler
+        self, request: ServiceRequest, operation: Protected, listing: Listing, handle: ServiceHandler
     ) -> ServiceResult:
         message: Any = request.message
-        peer = request.peer
+        peer, permission = request.peer, operation.permission
         if message.topics is None and getattr(message, "partitions", None) is None:
             image = self._image()
             names = list(image.topics) if listing.refused is None else topic_names(image)
@@ -225,17 +225,19 @@ class RequestAuthorizer:
                 request = replace(request, message=replace(message, topics=seen))
         result = handle(request)
         if message.topics is not None and listing.refused is not None:
-            result = map_reply(result, lambda reply: self._named(peer, reply, listing))
+            result = map_reply(result, lambda reply: self._named(operation, peer, reply, listing))
         if permission.operators and not self._allows(peer, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER):
             result = map_reply(result, lambda reply: _emptied(reply, permission.operators))
         return result
 
-    def _named(self, peer: Peer, reply: Reply, listing: Listing) -> Reply:
+    def _named(self, operation: Protected, peer: Peer, reply: Reply, listing: Listing) -> Reply:
         """Whether there is a topic that may not be described, nobody can tell from this."""
         assert listing.refused is not None
         topics = []
         for topic in cast(Any, reply.message).topics:
             error = self._refusal(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
+            if error is not None:
+                self._denied(peer, operation.name, error)
             topics.append(topic if error is None else listing.refused(topic.name, error_fields(error)))
         return replace(reply, message=replace(reply.message, topics=topics))
 

@@ -23,6 +23,7 @@ from flyq.model.errors import FlyqError, UsageError
 from flyq.model.limits import KIB
 from flyq.model.text import Utf8Transcoder, decode_text
 from flyq.model.times import format_time_ms
+from flyq.security.authn.scram import SASLPREP_WARNING, saslprep
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -190,6 +191,13 @@ def one_change(
 def new_password(path: str | None) -> str:
     """The password for somebody: the first line of the file `path` (`-` = standard input), else from the environment,
     else typed twice. Raises `UsageError`."""
+    password = _read_password(path)
+    if saslprep(password) != password:
+        click.echo(f"warning: {SASLPREP_WARNING}", err=True)
+    return password
+
+
+def _read_password(path: str | None) -> str:
     if path is not None:
         return _checked(_first_line(path), f"the file {path}" if path != "-" else "standard input")
     if NEW_PASSWORD in os.environ:

@@ -16,7 +16,7 @@ from flyq.model.errors import FlyqError, UnknownToken, error_from_code
 from flyq.model.messages import security as s
 from flyq.model.security import Acl, Operation
 from flyq.protocol import apis
-from flyq.security.authn.scram import SALT_BYTES, make_credential, saslprep
+from flyq.security.authn.scram import SALT_BYTES, SASLPREP_WARNING, make_credential, saslprep
 from flyq.security.authn.tokens import ID_BYTES, SECRET_BYTES, secret_hash, token_text
 
 TIMEOUT_MS = 30_000
@@ -135,9 +135,7 @@ async def _scram(password: str | None) -> s.Scram | None:
         return None
     made = await asyncio.to_thread(make_credential, password, secrets.token_bytes(SALT_BYTES))
     if saslprep(password) != password:
-        logging.getLogger("flyq.client").warning(
-            "the password contains characters that SASLprep normalizes; most Kafka clients cannot use it with SCRAM"
-        )
+        logging.getLogger("flyq.client").warning(SASLPREP_WARNING)
     return s.Scram(made.salt, made.iterations, made.stored_key, made.server_key)
 
 

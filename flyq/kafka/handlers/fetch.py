@@ -105,7 +105,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply) -> Body:
     constant = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
     no_records = constant + pack_length(0, flexible) + tags
     body: list[Buffer] = []
-    out = bytearray(INT32.pack(call.throttle_ms()))
+    out = bytearray(INT32.pack(call.throttle_ms(reply.payload)))
     out += bytes(6 if version >= 7 else 0) + pack_length(len(topics), flexible)  # error code 0, session id 0
     for header, partitions, topic_error in topics:
         out += header

@@ -69,8 +69,8 @@ def produce(call: Call, reader: Reader) -> Result:
                 write.code, write.message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS
             elif not -1 <= acks <= 1:
                 write.code = Code.INVALID_REQUIRED_ACKS
-            elif topic_id is None:
-                write.code = call.missing_topic(name)
+            elif topic_id is None or (write.code and call.missing_topic(name) == Code.TOPIC_AUTHORIZATION_FAILED):
+                write.code, write.message = call.missing_topic(name), ""
             elif not write.code:
                 writes.append(write)
                 wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.oldest))
@@ -115,6 +115,8 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
     for write, result in zip(writes, cast(m.ProduceResponse, reply.message).partitions, strict=True):
         if result.error:
             write.code, write.message = _error_code(write, result), result.message
+            if write.code == Code.TOPIC_AUTHORIZATION_FAILED:
+                write.message = ""  # the same response as for a topic that does not exist
             continue
         write.offset = result.base_offset
         if write.stream is not None:

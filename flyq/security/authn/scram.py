@@ -22,6 +22,9 @@ from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, SCRA
 
 MAX_MESSAGE = 4_096
 """Bytes of one message; those of FlyQ have some 200."""
+SASLPREP_WARNING = (
+    "the password contains characters that SASLprep normalizes; most Kafka clients cannot use it with SCRAM"
+)
 SALT_BYTES = 16
 _LEAST_NONCE = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")

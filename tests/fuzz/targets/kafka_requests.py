@@ -1,27 +1,34 @@
-"""Kafka framing, every request table, and the hand-written Produce and Fetch handlers."""
+"""Kafka framing, every request table, and the Produce, Fetch and admin handlers."""
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any
 
+from flyq.broker.services.operations import OPERATIONS
 from flyq.kafka.api import Api
 from flyq.kafka.apis import APIS
 from flyq.kafka.codec import decode, encode
 from flyq.kafka.framing import KafkaAssembler
-from flyq.kafka.session import Call, Session
+from flyq.kafka.session import Call, KafkaBroker, KafkaSettings, Session
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.kafka.wire import Reader
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
+from flyq.model.messages import security as s
+from flyq.model.messages.broker import DescribeBrokerResponse
+from flyq.model.messages.cluster import AlterConfigsResponse, ElectLeadersResponse
 from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.model.security import Operation, ResourceKind
 from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from tests.fuzz.target import Target
-from tests.support.kafka_samples import sample, served_versions
+from tests.support.kafka_samples import ADMIN_APIS, sample, served_versions
 
 _BUFFER = bytearray(RECEIVE_BUFFER)
 _PARTITIONS = [ProducePartition(n, bytes(build_batch([Message(b"value")], now_ms=1))) for n in range(2)]
@@ -59,7 +66,9 @@ def _execute(request: ServiceRequest) -> Reply:
     return Reply(m.ProduceResponse([m.ProduceResult()] * count))
 
 
-_BROKER: Any = SimpleNamespace(execute=_execute, topic_id=len, id_of_uuid=sum, registry=SimpleNamespace(meter=None))
+_BROKER: Any = SimpleNamespace(
+    execute=_execute, topic_id=len, id_of_uuid=sum, image=MetadataImage("c"), registry=SimpleNamespace(meter=None)
+)
 
 
 def _handler(api: Api, version: int, body: bytes) -> None:
@@ -70,6 +79,41 @@ def _handler(api: Api, version: int, body: bytes) -> None:
             decode(api.response, version, flexible, b"".join(response))
         except FlyqError as error:
             raise AssertionError("malformed response") from error
+
+
+_RESPONSES = {
+    type(response): response
+    for response in (
+        m.MetadataResponse("c", 1, 1, [], [m.TopicInfo(name="é", partitions=[m.PartitionInfo(0, 1, 1, [1], [1])] * 3)]),
+        s.DescribeAclsResponse(True, [s.AclInfo("User:a", Operation.READ, ResourceKind.GROUP, r"\xff", True)]),
+        DescribeBrokerResponse(1, "c", "1"),
+        AlterConfigsResponse({}),
+        ElectLeadersResponse([]),
+    )
+}
+
+
+def _succeed(request: ServiceRequest) -> Reply:
+    operation = OPERATIONS[type(request.message)]
+    if each := operation.permission.each:
+        results = [each.refused(item, {}) for item in getattr(request.message, each.items)]  # without error fields
+        return Reply(operation.response(**{each.answers: results}))
+    return Reply(_RESPONSES.get(operation.response) or operation.response())
+
+
+_CORE: Any = SimpleNamespace(
+    cluster_id="c", execute=_succeed, logins=None, registry=_BROKER.registry, image=MetadataImage("c")
+)
+
+
+def _admin(api: Api, version: int, body: bytes) -> None:
+    flexible = api.is_flexible(version)
+    call = Call(Session(KafkaBroker(_CORE, 1, KafkaSettings()), Peer()), version, flexible)
+    pending: Any = api.serve(call, Reader(memoryview(body), flexible))
+    try:
+        decode(api.response, version, flexible, b"".join(asyncio.run(pending)))
+    except FlyqError as error:
+        raise AssertionError("a well-formed request got no valid response") from error
 
 
 def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], None]) -> Target:
@@ -89,5 +133,6 @@ def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], Non
 TARGETS = (
     Target("kafka_frames", _frames, [(b"\0\0\0\x0a\0\x12" + bytes(8)) * 3]),
     _target("kafka_tables", APIS.values(), _table),
+    _target("kafka_admin", ADMIN_APIS, _admin),
     _target("kafka_handlers", (APIS[0], APIS[1]), _handler),
 )

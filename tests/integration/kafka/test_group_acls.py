@@ -16,27 +16,9 @@ from flyq.kafka.tables import groups as g
 from flyq.model.security import ANONYMOUS, Acl, Operation, ResourceKind
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 
-READ, DESCRIBE, DELETE = Operation.READ, Operation.DESCRIBE, Operation.DELETE
+READ = Operation.READ
 JOIN = g.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", [g.JoinProtocol("range")])
 CONSUMER_JOIN = g.ConsumerGroupHeartbeatRequest("g", "m", 0, None, None, 60_000, ["t"], topic_partitions=[])
-DELETE_OFFSET = o.OffsetDeleteRequest("g", [o.DeleteTopic("t", [o.DeletePartition(0)])])
-EVICT = g.LeaveGroupRequest("g", members=[g.LeavingMember("", "instance")])
-CASES = [
-    (g.FindCoordinatorRequest(coordinator_keys=["g"]), DESCRIBE, None),
-    (JOIN, READ, None),
-    (g.SyncGroupRequest("g"), READ, None),
-    (g.HeartbeatRequest("g"), READ, None),
-    (g.LeaveGroupRequest("g", members=[g.LeavingMember("m")]), READ, None),
-    (EVICT, READ, None),
-    (o.OffsetCommitRequest("g", topics=[o.CommitTopic("t", [o.CommitPartition(0, 1)])]), READ, READ),
-    (o.OffsetFetchRequest(groups=[o.GroupQuery("g", topics=[o.TopicQuery("t", [0])])]), DESCRIBE, DESCRIBE),
-    (DELETE_OFFSET, DELETE, READ),
-    (a.DescribeGroupsRequest(["g"]), DESCRIBE, None),
-    (a.ConsumerGroupDescribeRequest(["g"]), DESCRIBE, None),
-    (a.DeleteGroupsRequest(["g"]), DELETE, None),
-    (CONSUMER_JOIN, READ, READ),
-]
-"""Each request with the operation that it needs on its group and on its topic."""
 
 
 def on_group(operation: Operation, name: str = "g") -> Acl:
@@ -45,12 +27,6 @@ def on_group(operation: Operation, name: str = "g") -> Acl:
 
 def on_topic(operation: Operation, name: str = "t") -> Acl:
     return Acl(ANONYMOUS, operation, ResourceKind.TOPIC, name)
-
-
-def denials(value: Any) -> set[int]:
-    """The authorization errors anywhere in a response."""
-    parts = value if isinstance(value, list) else [getattr(value, f) for f in getattr(value, "__struct_fields__", ())]
-    return {getattr(value, "error_code", 0)}.union(*map(denials, parts)) & {29, 30}
 
 
 @pytest.fixture
@@ -66,19 +42,6 @@ async def secured(tmp_path: Path) -> AsyncIterator[tuple[Any, RawClient]]:
             await client.admin.enforce_acls(True)
             async with raw_client(broker.kafka_address) as raw:
                 yield client.admin, raw
-
-
-async def test_every_request_needs_its_acls(secured: tuple[Any, RawClient]) -> None:
-    admin, raw = secured
-    for request, group_operation, topic_operation in CASES:
-        rules = [on_group(group_operation), *([on_topic(topic_operation)] if topic_operation else [])]
-        weaker = [replace(rule, operation=DESCRIBE) for rule in rules if rule.operation is not DESCRIBE]
-        await admin.alter_acls(weaker)
-        for rule, code in zip(rules, (30, 29), strict=False):
-            assert denials(await raw.call(request)) == {code}, request
-            await admin.alter_acls([rule])
-        assert not denials(await raw.call(request)), request
-        await admin.alter_acls(remove=rules + weaker)
 
 
 async def test_listings_and_patterns_omit_what_is_not_permitted(secured: tuple[Any, RawClient]) -> None:

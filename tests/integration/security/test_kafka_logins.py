@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import datetime
 import hashlib
 import hmac
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -19,7 +22,10 @@ from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRe
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.security.tls.certificates import KeyPair, issue_client
+from flyq.security.tls.port_tls import client_tls
 from tests.support.cluster import TIMEOUT
+from tests.support.commands import environment
 from tests.support.kafka import RawClient, raw_client, sized
 from tests.support.kafka_requests import batch, fetch_request, produce_request, produced
 
@@ -140,3 +146,42 @@ async def test_quotas_apply(secure: Any, monkeypatch: pytest.MonkeyPatch) -> Non
         response = await raw.call(produce_request(batch(bytes(500_000))))
         assert produced(response) == (0, 0) and response.throttle_time_ms > 60_000
         assert produced(await raw.call(produce_request(batch(b"a")))) == (19, -1)
+
+
+async def test_a_client_certificate_logs_in(secure: Any) -> None:
+    trusted, folder, errors = secure.client_settings.authority, secure.folder, {}
+    await secure.broker.stop()
+    await secure.start(FLYQ_KAFKA__ENABLED="true", FLYQ_KAFKA__PORT="0", FLYQ_LISTEN__CLIENT_AUTHORITY=trusted)
+    authority = KeyPair(*((folder / f"authority.{suffix}").read_bytes() for suffix in ("pem", "key")))
+    for user in ("shop", "nobody"):
+        (folder / user).write_bytes(b"".join(issue_client(authority, user, datetime.datetime.now(datetime.UTC))))
+    address, shop, nobody = secure.broker.kafka_address, str(folder / "shop"), str(folder / "nobody")
+
+    def blocking() -> None:
+        settings = {"bootstrap.servers": address, "security.protocol": "SSL", "ssl.ca.location": trusted}
+        producer = confluent_kafka.Producer(settings | {"ssl.certificate.location": shop, "ssl.key.location": shop})
+        producer.produce("t", b"a", on_delivery=lambda error, record: errors.update({record.topic(): error}))
+        producer.flush(TIMEOUT)
+
+    await asyncio.to_thread(blocking)
+    assert errors == {"t": None}
+    for context in (secure.tls, client_tls(trusted, nobody, nobody)):
+        async with raw_client(address, context) as raw:
+            raw.send(MetadataRequest())
+            assert await raw.is_closed()
+    async with raw_client(address, client_tls(trusted, shop, shop)) as raw, secure.connect() as client:
+        assert [topic.name for topic in (await raw.call(MetadataRequest())).topics] == ["t"]
+        await client.admin.delete_user("shop")
+        assert await raw.is_closed()
+
+
+async def test_commands_warn_about_a_password_that_saslprep_changes(secure: Any) -> None:
+    for arguments, password in (
+        ("create ann --config client.toml", "pass²word"),
+        ("reset-password ann --broker-config 1/flyq.toml", "other²word"),
+        ("create bob --config client.toml", "pässword"),
+    ):
+        command = [sys.executable, "-m", "flyq", "admin", "users", *arguments.split()]
+        options = {"cwd": secure.folder, "env": environment(FLYQ_NEW_PASSWORD=password), "timeout": 120}
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, **options)
+        assert (done.returncode, b"SASLprep" in done.stderr) == (0, "²" in password), done.stderr

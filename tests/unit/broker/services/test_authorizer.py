@@ -192,7 +192,7 @@ def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None
 
 
 def test_every_api_says_what_it_needs() -> None:
-    # The Kafka operations have their own cases in tests/integration/kafka/test_group_acls.py.
+    # The Kafka operations have their own cases in tests/integration/kafka/test_authorization.py.
     native = {request for request in OPERATIONS if ".kafka_" not in request.__module__}
     assert native == {api.request for api in APIS.values() if api not in OPEN}
     assert {*CASES, *OPEN, *TO_ALL_USERS} == set(APIS.values())

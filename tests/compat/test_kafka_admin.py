@@ -1,0 +1,56 @@
+"""Kafka-only ACLs, topic keys and assignments are stored only once every broker is upgraded."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flyq.host.ports import free_ports
+from flyq.kafka.tables import acls as a
+from flyq.kafka.tables import cluster as k
+from flyq.kafka.tables import configs as c
+from flyq.kafka.tables import topics as t
+from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
+from tests.compat.deployment import deploy
+from tests.compat.test_kafka_records import upgrade
+from tests.compat.versions import Version
+from tests.support.kafka import raw_client
+
+TOPICS = [
+    t.NewTopic("keyed", configs=[t.NewConfig("message.timestamp.type", "CreateTime")]),
+    t.NewTopic("assigned", assignments=[t.ReplicaAssignment(0, [3, 1])]),
+]
+ACLS = [a.AclBinding(5, "tx", 3, "User:ann", "*", 4, 3), a.AclBinding(4, "kafka-cluster", 3, "User:ann", "*", 12, 3)]
+
+
+async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
+    async with deploy(release, tmp_path, "cluster") as cluster:
+        await (await cluster.client()).admin.create_topics(["old"])
+        first, *others = cluster.nodes.values()
+        [port] = free_ports(1)
+        with (first.folder / "flyq.toml").open("a") as file:
+            file.write(f"\n[kafka]\nenabled = true\nport = {port}\n")
+        await upgrade(cluster, first)
+        async with raw_client(f"{first.host}:{port}", cluster.tls) as raw:
+            await raw.call(SaslHandshakeRequest("PLAIN"))
+            await raw.call(SaslAuthenticateRequest(f"\0admin\0{cluster.access.password}".encode()))
+
+            async def errors() -> list[str | None]:
+                topics, acls = await raw.call(t.CreateTopicsRequest(TOPICS)), await raw.call(a.CreateAclsRequest(ACLS))
+                return [result.error_message for result in (*topics.topics, *acls.results)]
+
+            assert (await raw.call(t.CreateTopicsRequest([t.NewTopic("plain")]))).topics[0].error_code == 0
+            assert (await raw.call(c.AlterConfigsRequest([c.ResourceValues(2, "plain")]))).responses[0].error_code == 0
+            assert ["feature level 5; upgrade them first" in str(error) for error in await errors()] == [True] * 4
+            await upgrade(cluster, *others)
+            await raw.call(a.CreateAclsRequest())  # waits until this broker knows of the last upgrade
+            assert await errors() == [None] * 4
+            await raw.call(t.CreatePartitionsRequest([t.NewPartitions("assigned", 2, [t.NewReplicas([3, 2])])]))
+            [topic] = (await raw.call(k.DescribeTopicPartitionsRequest([k.TopicName("assigned")]))).topics
+            assert [partition.replica_nodes for partition in topic.partitions] == [[3, 1], [3, 2]]
+            await raw.call(k.ElectLeadersRequest())
+            again = await raw.call(k.ElectLeadersRequest(0, [k.TopicPartitions("plain", [0])]))
+            assert again.replica_election_results[0].partition_result[0].error_code == 84
+        config = ("--config", cluster.folder / "client.toml")
+        listed = await release.run("flyq", "admin", "acls", "list", *config)
+        assert "User:admin" in listed and "User:ann" not in listed
+        assert "retention.ms" in await release.run("flyq", "admin", "topics", "describe", "keyed", *config)

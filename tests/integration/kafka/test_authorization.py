@@ -1,0 +1,298 @@
+"""The authorization matrix of all Kafka APIs, and quotas on the Kafka port."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+from msgspec.structs import replace
+
+import flyq
+from flyq.broker.services.audit import Auditor
+from flyq.kafka.apis import APIS
+from flyq.kafka.codec import Message
+from flyq.kafka.config_names import BROKER, GROUP, TOPIC
+from flyq.kafka.tables import (
+    acls,
+    cluster,
+    configs,
+    fetch,
+    group_admin,
+    group_offsets,
+    groups,
+    handshake,
+    list_offsets,
+    metadata,
+    produce,
+    reassignments,
+    topics,
+    users,
+)
+from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.security.audit.log import CHANGE, DENIED, Event
+from flyq.security.authz.authorizer import covers
+from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
+from tests.support.kafka import RawClient, kafka_broker, raw_client
+from tests.support.kafka_requests import batch, fetch_request, produce_request
+from tests.support.kafka_samples import served_versions
+
+NAME, ABSENT, PASSWORD = "payroll", "no-such", "a long password"
+CODES = {"topic": 29, "group": 30, "cluster": 31, "user": 31}
+HANDSHAKE = {"ApiVersions", "SaslHandshake", "SaslAuthenticate"}
+API = {api.request: api for api in APIS.values()}
+
+
+class Row(NamedTuple):
+    """`needs`: each is "OPERATION KIND". `changes`: success is audited. `code`: of a denial, if not the kind's."""
+
+    request: Message
+    needs: str
+    changes: bool = False
+    version: int | None = None
+    code: int | None = None
+
+
+def config_rows(resource_type: int, name: str, kind: str, key: str) -> list[Row]:
+    values = configs.ResourceValues(resource_type, name, [configs.ConfigValue(key, "900000")])
+    changes = configs.ResourceChanges(resource_type, name, [configs.ConfigChange(key, 0, "800000")])
+    return [
+        Row(configs.DescribeConfigsRequest([configs.ConfigQuery(resource_type, name)]), f"describe_configs {kind}"),
+        Row(configs.AlterConfigsRequest([values]), f"alter_configs {kind}", True),
+        Row(configs.IncrementalAlterConfigsRequest([changes]), f"alter_configs {kind}", True),
+    ]
+
+
+def data_rows(name: str) -> list[Row]:
+    offsets = list_offsets.ListOffsetsTopic(name, [list_offsets.ListOffsetsPartition()])
+    epochs = list_offsets.EpochTopic(name, [list_offsets.EpochPartition()])
+    return [
+        Row(metadata.MetadataRequest([metadata.MetadataRequestTopic(name=name)]), "describe topic"),
+        Row(produce_request(batch(b"v"), name), "write topic"),
+        Row(produce.InitProducerIdRequest(), "write topic", code=31),
+        Row(fetch_request(name), "read topic", version=12),
+        Row(list_offsets.ListOffsetsRequest(topics=[offsets]), "describe topic"),
+        Row(list_offsets.OffsetForLeaderEpochRequest(topics=[epochs]), "describe topic"),
+    ]
+
+
+def group_rows(name: str) -> list[Row]:
+    g, o = groups, group_offsets
+    query = o.GroupQuery(name, topics=[o.TopicQuery(name, [0])])
+    commit, delete = o.CommitTopic(name, [o.CommitPartition(0, 1)]), o.DeleteTopic(name, [o.DeletePartition(0)])
+    join = g.ConsumerGroupHeartbeatRequest(name, "m", 0, None, None, 60_000, [name], topic_partitions=[])
+    return [
+        Row(g.FindCoordinatorRequest(name, coordinator_keys=[name]), "describe group"),
+        Row(g.JoinGroupRequest(name, 60_000, 60_000, "", None, "consumer", [g.JoinProtocol("range")]), "read group"),
+        Row(g.SyncGroupRequest(name), "read group"),
+        Row(g.HeartbeatRequest(name), "read group"),
+        Row(g.LeaveGroupRequest(name, "m", members=[g.LeavingMember("m")]), "read group"),
+        Row(g.LeaveGroupRequest(name, members=[g.LeavingMember("", "instance")]), "read group", True),
+        Row(o.OffsetCommitRequest(name, topics=[commit]), "read group, read topic"),
+        Row(o.OffsetFetchRequest(name, query.topics, groups=[query]), "describe group, describe topic"),
+        Row(o.OffsetDeleteRequest(name, [delete]), "delete group, read topic", True),
+        Row(group_admin.DescribeGroupsRequest([name]), "describe group"),
+        Row(group_admin.ConsumerGroupDescribeRequest([name]), "describe group"),
+        Row(group_admin.DeleteGroupsRequest([name]), "delete group", True),
+        Row(join, "read group, read topic"),
+    ]
+
+
+def admin_rows(name: str) -> list[Row]:
+    move = reassignments.ReassignableTopic(name, [reassignments.ReassignablePartition()])
+    records = topics.DeleteRecordsTopic(name, [topics.DeleteRecordsPartition()])
+    password = users.Upsertion(name, 1, 4096, bytes(16), bytes(32))
+    return [
+        *config_rows(TOPIC, name, "topic", "retention.ms"),
+        *config_rows(GROUP, name, "group", "consumer.session.timeout.ms"),
+        *config_rows(BROKER, "", "cluster", "log.retention.ms"),
+        Row(cluster.DescribeTopicPartitionsRequest([cluster.TopicName(name)]), "describe topic"),
+        Row(cluster.DescribeLogDirsRequest(), "describe cluster"),
+        Row(cluster.ElectLeadersRequest(0, [cluster.TopicPartitions(name, [0])]), "alter cluster", True),
+        Row(reassignments.AlterPartitionReassignmentsRequest(topics=[move]), "alter cluster", True),
+        Row(reassignments.ListPartitionReassignmentsRequest(), "describe cluster"),
+        Row(acls.AclFilter(), "describe cluster"),
+        Row(acls.CreateAclsRequest([acls.AclBinding(2, "x", 3, "User:x", "*", 3, 3)]), "alter cluster", True),
+        Row(acls.DeleteAclsRequest([acls.AclFilter(principal_filter="User:x")]), "alter cluster", True),
+        Row(users.AlterCredentialsRequest(upsertions=[password]), "alter user", True),
+        Row(users.AlterCredentialsRequest([users.Deletion(name, 1)]), "alter user", True),
+        Row(topics.CreatePartitionsRequest([topics.NewPartitions(name, 2)]), "alter topic", True),
+        Row(topics.DeleteRecordsRequest([records]), "delete topic", True),
+        Row(topics.DeleteTopicsRequest([topics.TopicToDelete(name)], [name]), "delete topic", True),
+        Row(topics.CreateTopicsRequest([topics.NewTopic(name)]), "create topic", True),
+    ]
+
+
+def rows(name: str = NAME) -> list[Row]:
+    return data_rows(name) + group_rows(name) + admin_rows(name)
+
+
+LISTINGS = [
+    Row(metadata.MetadataRequest(), "describe topic"),
+    Row(cluster.DescribeTopicPartitionsRequest(), "describe topic"),
+    Row(cluster.DescribeLogDirsRequest(), "describe cluster, describe topic"),
+    Row(group_admin.ListGroupsRequest(), "describe group"),
+    Row(users.DescribeCredentialsRequest(), "describe user"),
+]
+FOR_EVERY_USER = cluster.DescribeClusterRequest()
+
+
+def rules(needs: str) -> list[Acl]:
+    pairs = map(str.split, needs.split(", "))
+    return [
+        Acl("User:ann", Operation(op), ResourceKind(kind), kind if kind == "cluster" else NAME) for op, kind in pairs
+    ]
+
+
+def insufficient(rule: Acl) -> list[Acl]:
+    """All other operations on the same resource."""
+    valid = {*ACL_OPERATIONS[rule.resource_kind], *KAFKA_ACL_OPERATIONS.get(rule.resource_kind, ())}
+    return [replace(rule, operation=other) for other in valid if not covers(other, rule.operation)]
+
+
+def denials(response: Message) -> set[int]:
+    return set(map(int, re.findall(r"\berror_code=(29|30|31)\b", repr(response))))
+
+
+class Secured(NamedTuple):
+    """A topic, a group and a user are called `NAME`. `raw` is authenticated as ann, who has no ACLs."""
+
+    address: str
+    admin: Any
+    raw: RawClient
+    audit: list[Event]
+
+    @contextlib.asynccontextmanager
+    async def granted(self, wanted: list[Acl]) -> AsyncIterator[None]:
+        await self.admin.alter_acls(wanted)
+        self.audit.clear()
+        yield
+        await self.admin.alter_acls(remove=wanted)
+
+    def audited(self) -> set[str]:
+        return {event.event for event in self.audit if event.who == "User:ann"}
+
+
+async def log_in(raw: RawClient, password: str = PASSWORD) -> None:
+    await raw.call(handshake.SaslHandshakeRequest("PLAIN"))
+    assert (await raw.call(handshake.SaslAuthenticateRequest(f"\0ann\0{password}".encode()))).error_code == 0
+
+
+@pytest.fixture
+async def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Secured]:
+    audit: list[Event] = []
+    monkeypatch.setattr("flyq.broker.lifecycle.Auditor", lambda image, _, show: Auditor(image, audit.append, show))
+    async with kafka_broker(tmp_path) as broker:
+        async with flyq.connect(broker.address) as client:
+            await client.admin.create_topics({NAME: {"num_partitions": 1}})
+            await client.admin.reset_group_offsets(NAME, {flyq.TopicPartition(NAME, 0): 0})
+            for user in ("admin", "ann", NAME):
+                await client.admin.create_user(user, PASSWORD)
+            await client.admin.alter_acls([Acl("User:admin", Operation.ALL, ResourceKind.ALL, "*")])
+        async with flyq.connect(broker.address, user="admin", password=PASSWORD) as client:
+            await client.admin.enforce_acls(True)
+            async with raw_client(broker.kafka_address) as raw:
+                await log_in(raw)
+                yield Secured(broker.kafka_address, client.admin, raw, audit)
+
+
+def test_every_api_has_a_row_here_and_in_the_guide() -> None:
+    covered = {API[type(row.request)].title for row in (*rows(), *LISTINGS, Row(FOR_EVERY_USER, ""))}
+    assert covered | HANDSHAKE == {api.title for api in APIS.values()}
+    guide = (Path(__file__).parents[3] / "docs" / "guides" / "kafka.md").read_text()
+    table = guide.partition("### Permissions")[2].partition("\n#")[0]
+    for row in rows() + LISTINGS:
+        [line] = re.findall(rf"(?m)^\|[^|\n]*\b{API[type(row.request)].title}\b.*", table)
+        assert all(f"`{rule.operation}`" in line and rule.resource_kind in line for rule in rules(row.needs)), line
+
+
+async def test_nothing_is_served_before_authentication(secured: Secured) -> None:
+    for api in APIS.values():
+        if api.title not in HANDSHAKE:
+            async with raw_client(secured.address) as raw:
+                raw.send(api.request())
+                assert await raw.is_closed(), api.title
+    assert len((await secured.raw.call(FOR_EVERY_USER)).brokers) == 1
+
+
+async def test_every_request_needs_exactly_its_acls_and_is_audited(secured: Secured) -> None:
+    for row in rows():
+        needed = rules(row.needs)
+        for missing in needed:
+            async with secured.granted([rule for rule in needed if rule != missing] + insufficient(missing)):
+                response = await secured.raw.call(row.request, row.version)
+                assert denials(response) == {row.code or CODES[missing.resource_kind]}, row
+                assert secured.audited() == {DENIED}, row
+        async with secured.granted(needed):
+            assert not denials(await secured.raw.call(row.request, row.version)), row
+            assert secured.audited() == ({CHANGE} if row.changes else set()), row
+
+
+async def test_no_version_of_a_denial_reveals_whether_a_name_exists(secured: Secured) -> None:
+    described = [Row(users.DescribeCredentialsRequest([users.UserName(name)]), "") for name in (NAME, ABSENT)]
+    malformed = [Row(produce_request(b"short", name), "") for name in (NAME, ABSENT)]
+    for present, absent in [malformed, *zip(rows(), rows(ABSENT), strict=True), described]:
+        api = API[type(present.request)]
+        for version in (v for v in served_versions(api) if v <= (present.version or v)):
+            first, second = [await secured.raw.call(row.request, version) for row in (present, absent)]
+            assert repr(first).replace(NAME, ABSENT) == repr(second), version
+            assert denials(first) or first == cluster.DescribeLogDirsResponse(results=[]), version
+
+
+async def test_listings_and_topic_ids_reveal_no_names(secured: Secured) -> None:
+    raw = secured.raw
+    for row in LISTINGS:
+        for granted, visible in ((rules(row.needs)[:-1], False), (rules(row.needs), True)):
+            async with secured.granted(granted):
+                assert (NAME in repr(await raw.call(row.request))) == visible, row
+    async with secured.granted(rules("describe topic")):
+        uuid = (await raw.call(metadata.MetadataRequest())).topics[0].topic_id
+    for request in (
+        metadata.MetadataRequest([metadata.MetadataRequestTopic(uuid)]),
+        fetch.FetchRequest(topics=[fetch.FetchTopic("", uuid, [fetch.FetchPartition()])]),
+        topics.DeleteTopicsRequest([topics.TopicToDelete(None, uuid)]),
+    ):
+        response = await raw.call(request)
+        assert denials(response) == {29} and NAME not in repr(response)
+
+
+async def test_cluster_acls_in_place_of_topic_acls(secured: Secured) -> None:
+    raw, create = secured.raw, topics.CreateTopicsRequest([topics.NewTopic("new"), topics.NewTopic(NAME)])
+    denied = replace(rules("create topic")[0], allow=False)
+    for needs, codes, producer in (
+        ("all cluster", [29, 29], 31),
+        ("create cluster, idempotent_write cluster", [0, 29], 0),
+    ):
+        async with secured.granted([*rules(needs), denied]):
+            created = (await raw.call(create)).topics
+            assert [topic.error_code for topic in created] == codes and not created[0].configs
+            assert (await raw.call(produce.InitProducerIdRequest())).error_code == producer
+            assert denials(await raw.call(produce_request(batch(b"v"), NAME))) == {29}
+
+
+async def test_creation_and_connection_quotas(secured: Secured) -> None:
+    raw = secured.raw
+    await secured.admin.alter_acls(rules("create cluster, all topic"))
+    await secured.admin.alter_quota("User:ann", {"partitions": 2, "producer_ids": 1, "connections": 1})
+    for name, code in (("a", 0), ("b", 44)):
+        assert (await raw.call(topics.CreateTopicsRequest([topics.NewTopic(name, 2)]))).topics[0].error_code == code
+    assert (await raw.call(topics.CreatePartitionsRequest([topics.NewPartitions(NAME, 3)]))).results[0].error_code == 44
+    assert [(await raw.call(produce.InitProducerIdRequest())).producer_id >= 0 for _ in range(2)] == [True, False]
+    async with raw_client(secured.address) as second:
+        with pytest.raises((EOFError, ConnectionError)):
+            await log_in(second)
+
+
+@pytest.mark.parametrize("limit", ["bytes_in_per_second", "bytes_out_per_second"])
+async def test_byte_quotas_throttle(secured: Secured, limit: str) -> None:
+    raw = secured.raw
+    await secured.admin.alter_acls(rules("all topic"))
+    await secured.admin.alter_quota("User:ann", {limit: 1024})
+    response = await raw.call(produce_request(batch(bytes(200_000)), NAME))
+    if limit == "bytes_out_per_second":
+        assert response.throttle_time_ms == 0
+        response = await raw.call(fetch_request(NAME), 12)
+    assert response.throttle_time_ms > 0
