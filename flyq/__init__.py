@@ -16,6 +16,7 @@ from flyq._aliases import AliasImporter
 from flyq.version import __version__ as __version__
 
 if TYPE_CHECKING:
+    from flyq import codecs as codecs
     from flyq import errors as errors
     from flyq import plugins as plugins
     from flyq import sync as sync
@@ -55,7 +56,7 @@ _EXPORTS = {
     "StoredRecord": "flyq.records.message",
 }
 
-_SUBMODULES = ("errors", "plugins", "sync")
+_SUBMODULES = ("codecs", "errors", "plugins", "sync")
 
 sys.meta_path.append(AliasImporter())
 

@@ -17,11 +17,14 @@ Signatures, arguments and exceptions of the client. See the [client guide](../gu
 `tools/write_docs.py` generates this page from the docstrings.
 
 `flyq.sync` has the same `connect`, `Client`, `Producer`, `Consumer` and `Admin` with blocking methods. Use `with`,
-`for` and `close()` in place of `async with`, `async for` and `aclose()`. Names ending in `_ms` are in milliseconds."""
+`for` and `close()` in place of `async with`, `async for` and `aclose()`. Names ending in `_ms` are in milliseconds.
+Durations also accept a `timedelta`, and times a `datetime`.
+`K` and `V` are the key and value types (default `bytes`)."""
 CLIENT = ("connect", "Client", "Producer", "Delivery", "Consumer", "Admin")
 OTHER = sorted(set(flyq.__all__) - {*CLIENT, "FlyqError", "sync", "__version__"})
 INDIRECT = ("client.records.ConsumerBatch", "client.group.consumer.GroupConsumer.subscribe")
-PATHS = [f"flyq.{name}" for name in (*CLIENT, *OTHER, *INDIRECT, "sync.Delivery", "sync.timeout")]
+CODECS = [f"codecs.{name}" for name in flyq.codecs.__all__]
+PATHS = [f"flyq.{name}" for name in (*CLIENT, *OTHER, *INDIRECT, *CODECS, "sync.Delivery", "sync.timeout")]
 
 
 def members(cls: type) -> dict[str, Any]:
@@ -48,7 +51,7 @@ def declaration(name: str, member: Any) -> str:
         text = f"{name}: {inspect.signature(member.fget).return_annotation}"
     else:
         signature = re.sub(r"(: |-> )'([^']*)'", r"\1\2", str(inspect.signature(member)))
-        is_async = inspect.iscoroutinefunction(member) or inspect.isasyncgenfunction(member)
+        is_async = inspect.iscoroutinefunction(member) or inspect.isasyncgenfunction(inspect.unwrap(member))
         text = "async " * is_async + name + re.sub(r"^\(self(, )?", "(", signature)
     text = re.sub(r"\b[a-z]\.(?=[A-Z])", "", text)  # module aliases
     return f"```\n{textwrap.fill(text, 100, subsequent_indent='    ')}\n```"

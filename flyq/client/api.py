@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from datetime import timedelta
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
 
 from flyq.client.admin.admin import Admin
+from flyq.client.arguments import check_listener, checked, to_ms, topic_names
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.login import Login, LoginBackoff, open_connection
 from flyq.client.consumer.consumer import Consumer
+from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.lookup import look_up, wanted
 from flyq.client.events import Notifier, OnState
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.producer.producer import Producer
+from flyq.client.producer.serializing import SerializingProducer
 from flyq.client.records import ConsumerRecord
+from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer
 from flyq.client.settings import (
     DEFAULT_REQUEST_BYTES,
     ClientSettings,
@@ -34,6 +40,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
+from flyq.records.type_variables import K, V
 from flyq.security.tls.port_tls import client_tls
 
 Acks: TypeAlias = Literal[0, 1, -1, "0", "1", "-1", "all"]
@@ -119,20 +126,23 @@ class Client:
         """The admin client."""
         return Admin(self._open_cluster())
 
+    @checked
     def producer(
         self,
         *,
         acks: Acks = "all",
         enable_idempotence: bool | None = None,
-        linger_ms: float | None = None,
+        linger_ms: float | timedelta | None = None,
         batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
         max_request_bytes: int | None = None,
         compression: str = "none",
-        delivery_timeout_ms: int = 120_000,
+        delivery_timeout_ms: int | timedelta = 120_000,
         partitioner: str = "",
-    ) -> Producer:
+        key_serializer: Serializer[K] | None = None,
+        value_serializer: Serializer[V] | None = None,
+    ) -> Producer[K, V]:
         """Create a producer.
 
         Args:
@@ -147,6 +157,8 @@ class Client:
             compression: `"none"`, `"gzip"`, `"zstd"`, `"lz4"` or `"snappy"`.
             delivery_timeout_ms: The time limit from sending to acknowledgement, including retries.
             partitioner: A partitioner name. The default is the topic's.
+            key_serializer: A codec, or a function that converts a key to bytes. It is not called for None.
+            value_serializer: The same for values.
 
         Returns:
             The producer, which is a context manager.
@@ -159,7 +171,7 @@ class Client:
         settings = ProducerSettings(
             acks=acks,
             enable_idempotence=enable_idempotence,
-            linger_ms=0 if linger_ms is None else linger_ms,
+            linger_ms=linger_ms.total_seconds() * 1000 if isinstance(linger_ms, timedelta) else linger_ms or 0,
             adaptive_batching=linger_ms is None,
             batch_size=batch_size,
             buffer_memory=buffer_memory,
@@ -167,27 +179,33 @@ class Client:
             max_request_bytes=DEFAULT_REQUEST_BYTES if max_request_bytes is None else max_request_bytes,
             max_record_bytes=MAX_PAYLOAD if max_request_bytes is None else max_request_bytes,
             compression=compression,
-            delivery_timeout_ms=delivery_timeout_ms,
+            delivery_timeout_ms=to_ms(delivery_timeout_ms),
             partitioner=partitioner,
         )
-        producer = Producer(self._open_cluster(), settings)
+        serializer = RecordSerializer(key_serializer, value_serializer)
+        producer: Producer[Any, Any] = Producer(self._open_cluster(), settings)
         self._producers = [p for p in self._producers if not p._has_ended]
         self._producers.append(producer)
-        return producer
+        if key_serializer is None and value_serializer is None:
+            return producer
+        return SerializingProducer(producer, serializer)
 
+    @checked
     def consumer(
         self,
-        *topics: str,
+        *topics: str | Iterable[str],
+        pattern: str | re.Pattern[str] | None = None,
+        wait_for_topics: bool = False,
         partitions: Iterable[TopicPartition] = (),
         group_id: str | bytes | None = None,
         group_instance_id: str | bytes | None = None,
         partition_assignment_strategy: str = "",
-        max_poll_interval_ms: int = 300_000,
+        max_poll_interval_ms: int | timedelta = 300_000,
         enable_auto_commit: bool = True,
-        auto_commit_interval_ms: int = 1_000,
+        auto_commit_interval_ms: int | timedelta = 1_000,
         listener: Any = None,
         auto_offset_reset: str | None = None,
-        fetch_max_wait_ms: int = 500,
+        fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 16 * MIB,
         max_partition_fetch_bytes: int = 2 * MIB,
@@ -195,11 +213,15 @@ class Client:
         max_poll_records: int = 10_000,
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
-    ) -> Consumer:
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+    ) -> Consumer[K, V]:
         """Create a consumer. Without topics or partitions, it reads nothing until `assign`.
 
         Args:
-            *topics: The topics to read. Members of a group share their partitions.
+            *topics: Topic names, or a list of them. Members of a group share their partitions.
+            pattern: Read every topic, including future ones, whose whole name matches this regular expression.
+            wait_for_topics: Read missing topics once they are created, instead of raising `UnknownTopic`.
             partitions: Partitions to assign manually. With `group_id`, the consumer commits but does not join.
             group_id: The consumer group.
             group_instance_id: The ID for static membership.
@@ -209,7 +231,8 @@ class Client:
             auto_commit_interval_ms: The interval between automatic commits.
             listener: A `RebalanceListener`.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
-                `None` is like `"latest"`, except that an existing group does not skip records.
+                `None` is like `"latest"`, except that an existing group does not skip records. For a group with
+                `pattern` or `wait_for_topics`, it is `"earliest"`.
             fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that completes a fetch early.
             fetch_max_bytes: The size limit of a fetch response.
@@ -218,6 +241,8 @@ class Client:
             max_poll_records: The default `max_records` of `getmany` and `batches`.
             max_decompressed_bytes: The size limit of a decompressed batch.
             check_crcs: Verify the checksum of each batch.
+            key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
+            value_deserializer: The same for values.
 
         Returns:
             The consumer, which is a context manager.
@@ -226,11 +251,11 @@ class Client:
             UsageError: A setting is invalid or requires `group_id`.
             ClientClosed: The client is closed.
         """
-        if any(not isinstance(topic, str) for topic in topics):
-            raise UsageError("topics must be strings; pass partitions as partitions=[TopicPartition(...)]")
+        if auto_offset_reset is None and group_id is not None and (pattern is not None or wait_for_topics):
+            auto_offset_reset = "earliest"  # a topic may be created while no member is running
         settings = ConsumerSettings(
             auto_offset_reset="latest" if auto_offset_reset is None else auto_offset_reset,
-            fetch_max_wait_ms=fetch_max_wait_ms,
+            fetch_max_wait_ms=to_ms(fetch_max_wait_ms),
             fetch_min_bytes=fetch_min_bytes,
             fetch_max_bytes=fetch_max_bytes,
             max_partition_fetch_bytes=max_partition_fetch_bytes,
@@ -239,27 +264,53 @@ class Client:
             max_decompressed_bytes=max_decompressed_bytes,
             check_crcs=check_crcs,
         )
-        cluster, chosen = self._open_cluster(), [TopicPartition(*tp) for tp in partitions]
-        consumer: Consumer
+        group = None
         if group_id is not None:
             group = GroupSettings(
                 group_id=id_bytes("group_id", group_id),
                 instance=None if group_instance_id is None else id_bytes("group_instance_id", group_instance_id),
                 assignor=partition_assignment_strategy,
-                max_poll_interval_ms=max_poll_interval_ms,
+                max_poll_interval_ms=to_ms(max_poll_interval_ms),
                 enable_auto_commit=enable_auto_commit,
-                auto_commit_interval_ms=auto_commit_interval_ms,
+                auto_commit_interval_ms=to_ms(auto_commit_interval_ms),
                 explicit_reset=auto_offset_reset is not None,
             )
-            consumer = GroupConsumer(cluster, settings, topics, chosen, group, self._heartbeats, listener)
         elif group_instance_id is not None or partition_assignment_strategy or listener is not None:
             raise UsageError("group_instance_id, partition_assignment_strategy and listener need a group_id")
+        deserializer = RecordDeserializer.of(key_deserializer, value_deserializer)
+        return self._consumer(topics, pattern, wait_for_topics, partitions, settings, group, listener, deserializer)
+
+    def _consumer(
+        self,
+        topics: Iterable[str | Iterable[str]],
+        pattern: str | re.Pattern[str] | None,
+        wait_for_topics: bool,
+        partitions: Iterable[TopicPartition],
+        settings: ConsumerSettings,
+        group: GroupSettings | None,
+        listener: Any,
+        deserializer: RecordDeserializer | None,
+    ) -> Consumer[Any, Any]:
+        names, chosen = topic_names(topics), [TopicPartition(*tp) for tp in partitions or ()]
+        if pattern is not None and (names or chosen):
+            raise UsageError("pattern cannot be combined with topics or partitions")
+        if wait_for_topics and pattern is None and not names:
+            raise UsageError("wait_for_topics needs topic names")
+        check_listener(listener)
+        cluster = self._open_cluster()
+        discovery = TopicDiscovery(cluster, names, pattern) if pattern is not None or wait_for_topics else None
+        consumer: Consumer
+        if group is None:
+            consumer = Consumer(cluster, settings, names, chosen, deserializer, discovery)
         else:
-            consumer = Consumer(cluster, settings, topics, chosen)
+            consumer = GroupConsumer(
+                cluster, settings, names, chosen, group, self._heartbeats, listener, deserializer, discovery
+            )
         self._consumers = [c for c in self._consumers if not c.is_closed]
         self._consumers.append(consumer)
         return consumer
 
+    @checked
     async def lookup(
         self,
         topic: str,
@@ -316,16 +367,17 @@ class Client:
         )
 
 
+@checked
 def connect(
     bootstrap: str | Sequence[str],
     *,
     client_id: str = "",
-    request_timeout_ms: int = 30_000,
-    connect_timeout_ms: int = 10_000,
-    retry_backoff_ms: int = 50,
-    retry_backoff_max_ms: int = 1_000,
-    metadata_max_age_ms: int = 60_000,
-    close_timeout_ms: int = 5_000,
+    request_timeout_ms: int | timedelta = 30_000,
+    connect_timeout_ms: int | timedelta = 10_000,
+    retry_backoff_ms: int | timedelta = 50,
+    retry_backoff_max_ms: int | timedelta = 1_000,
+    metadata_max_age_ms: int | timedelta = 60_000,
+    close_timeout_ms: int | timedelta = 5_000,
     ssl: SSLContext | str | bool | None = None,
     user: str = "",
     password: str = "",
@@ -358,12 +410,12 @@ def connect(
     """
     settings = ClientSettings(
         client_id=client_id,
-        request_timeout_ms=request_timeout_ms,
-        connect_timeout_ms=connect_timeout_ms,
-        retry_backoff_ms=retry_backoff_ms,
-        retry_backoff_max_ms=retry_backoff_max_ms,
-        metadata_max_age_ms=metadata_max_age_ms,
-        close_timeout_ms=close_timeout_ms,
+        request_timeout_ms=to_ms(request_timeout_ms),
+        connect_timeout_ms=to_ms(connect_timeout_ms),
+        retry_backoff_ms=to_ms(retry_backoff_ms),
+        retry_backoff_max_ms=to_ms(retry_backoff_max_ms),
+        metadata_max_age_ms=to_ms(metadata_max_age_ms),
+        close_timeout_ms=to_ms(close_timeout_ms),
     )
     login = Login(user, password, token)
     return Client(parse_bootstrap(bootstrap), settings, ssl=ssl, login=login, on_state=on_state)

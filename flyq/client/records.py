@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any, Generic, TypeAlias
 
 import msgspec
 
 from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.message import Headers
+from flyq.records.type_variables import K, V
 
 
-class ConsumerRecord(msgspec.Struct, gc=False, frozen=True):
-    """A record returned by a consumer.
+class ConsumerRecord(msgspec.Struct, Generic[K, V], gc=False, frozen=True):
+    """A record returned by a consumer. `ConsumerRecord[K, V]` gives the key and value types, which default to bytes.
 
     Attributes:
         topic: The topic name.
@@ -30,13 +31,14 @@ class ConsumerRecord(msgspec.Struct, gc=False, frozen=True):
     partition: int
     offset: int
     timestamp: int
-    key: bytes | None
-    value: bytes | None
+    key: K | None
+    value: V | None
     headers: Headers = ()
     leader_epoch: int = -1
 
 
-Handler: TypeAlias = Callable[[ConsumerRecord], Any]
+AnyRecord: TypeAlias = ConsumerRecord[Any, Any]
+Handler: TypeAlias = Callable[[ConsumerRecord[K, V]], Any]
 """A coroutine function, or a plain one (which blocks the event loop unless `run` has an executor)."""
 
 
@@ -85,7 +87,7 @@ class OffsetAndMetadata(msgspec.Struct, gc=False, frozen=True):
 Offsets: TypeAlias = dict[TopicPartition, OffsetAndMetadata]
 
 
-class ConsumerBatch(msgspec.Struct, frozen=True):
+class ConsumerBatch(msgspec.Struct, Generic[K, V], frozen=True):
     """Records yielded by `Consumer.batches`.
 
     Attributes:
@@ -93,7 +95,7 @@ class ConsumerBatch(msgspec.Struct, frozen=True):
         offsets: The offsets that `commit` stores. Empty without a group.
     """
 
-    records: list[ConsumerRecord]
+    records: list[ConsumerRecord[K, V]]
     offsets: Offsets = {}
     committer: Callable[[Offsets], Awaitable[None]] | None = None
 

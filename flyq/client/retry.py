@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from random import Random
 
 import msgspec
 
+from flyq.client.arguments import wrong_type
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.units import parse_duration_ms
 
@@ -32,21 +34,25 @@ class Retry(msgspec.Struct, frozen=True):
 
     Args:
         attempts: The total number of attempts; 1 disables retries.
-        backoff: The initial and maximum delay, such as `"1s..1m"`, or one fixed delay. The delay doubles after each
-            attempt and has 20% jitter.
+        backoff: The initial and maximum delay, as `"1s..1m"` or a pair of `timedelta`, or one fixed delay. The delay
+            doubles after each attempt and has 20% jitter.
         on: The exception types to retry. Any other exception fails the record immediately.
 
     Raises:
-        UsageError: `attempts` or `backoff` is invalid.
+        UsageError: An argument is invalid.
     """
 
     attempts: int = 5
-    backoff: str = "1s..1m"
+    backoff: str | timedelta | tuple[timedelta, timedelta] = "1s..1m"
     on: tuple[type[Exception], ...] = (Exception,)
 
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
             raise UsageError(f"attempts must be a positive integer, not {self.attempts!r}")
+        try:
+            isinstance(None, self.on)
+        except TypeError:
+            raise wrong_type("on", "a tuple of exception classes", self.on) from None
         self.bounds()
 
     def bounds(self) -> tuple[float, float]:
@@ -55,12 +61,9 @@ class Retry(msgspec.Struct, frozen=True):
         Raises:
             UsageError: `backoff` is invalid.
         """
-        low, dots, high = self.backoff.partition("..")
-        try:
-            first = parse_duration_ms(low) / 1000
-            longest = parse_duration_ms(high) / 1000 if dots else first
-        except ConfigError as error:
-            raise UsageError(f"backoff must have the form '1s..1m': {error.message}") from None
+        first, longest = _delays(self.backoff)
+        if first < 0:
+            raise UsageError(f"backoff must not be negative, not {self.backoff!r}")
         if longest < first:
             raise UsageError(f"backoff must give the shorter delay first, not {self.backoff!r}")
         return first, longest
@@ -83,3 +86,18 @@ class Retry(msgspec.Struct, frozen=True):
         """
         first, longest = self.bounds()
         return min(longest, first * 2.0 ** min(attempt - 1, 60)) * random.uniform(0.8, 1.2)
+
+
+def _delays(backoff: object) -> tuple[float, float]:
+    match backoff:
+        case timedelta():
+            return backoff.total_seconds(), backoff.total_seconds()
+        case str():
+            low, dots, high = backoff.partition("..")
+            try:
+                return parse_duration_ms(low) / 1000, parse_duration_ms(high if dots else low) / 1000
+            except ConfigError as error:
+                raise UsageError(f"backoff must have the form '1s..1m': {error.message}") from None
+        case (timedelta() as first, timedelta() as longest):
+            return first.total_seconds(), longest.total_seconds()
+    raise wrong_type("backoff", "a string such as '1s' or '1s..1m', a timedelta or a pair of timedeltas", backoff)

@@ -430,6 +430,13 @@ class HandlerFailed(ClientError, code=130):
     """The handler of `consumer.run` failed and its retries are exhausted; the record is not committed."""
 
 
+class UndecodableRecord(ClientError, code=131):
+    """A deserializer failed (details: topic, partition, offset, field); `skip_corrupt` skips the record."""
+
+    record: Any = None
+    """The `ConsumerRecord` with its original bytes."""
+
+
 # -- users and tokens: from 150 -------------------------------------------------------------------------
 
 

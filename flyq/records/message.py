@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import TypeAlias
+from typing import Generic, TypeAlias
 
 import msgspec
+
+from flyq.records.type_variables import K, V
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 """Header names may repeat; order is kept."""
@@ -19,7 +21,7 @@ def own_headers(headers: HeadersLike) -> Headers:
     return tuple([(name, value) for name, value in (headers.items() if isinstance(headers, Mapping) else headers)])
 
 
-class Message(msgspec.Struct, gc=False):
+class Message(msgspec.Struct, Generic[K, V], gc=False):
     """A record to produce.
 
     Attributes:
@@ -29,8 +31,8 @@ class Message(msgspec.Struct, gc=False):
         timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the time of sending.
     """
 
-    value: bytes | None
-    key: bytes | None = None
+    value: V | None
+    key: K | None = None
     headers: HeadersLike | None = None
     timestamp: int | datetime | None = None
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
 from types import TracebackType
@@ -14,18 +16,23 @@ from typing import Any
 
 from flyq.client import api
 from flyq.client.api import Acks
+from flyq.client.arguments import checked, topic_names
+from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.events import Notifier, OnState
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
+from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
 from flyq.client.settings import ClientSettings
 from flyq.model.errors import ClientClosed
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
+from flyq.records.type_variables import K, V
 from flyq.sync.admin import Admin
 from flyq.sync.background import Background, current, refuse_in_loop
 from flyq.sync.consumer import Consumer, ThreadListener
 from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
+from flyq.sync.serializing import SerializingProducer
 from flyq.sync.wrappers import same_doc
 
 _AT_ONCE = 500
@@ -124,20 +131,23 @@ class Client:
         return Admin(background, self._inner.admin)
 
     @same_doc(api.Client.producer)
+    @checked
     def producer(
         self,
         *,
         acks: Acks = "all",
         enable_idempotence: bool | None = None,
-        linger_ms: float | None = None,
+        linger_ms: float | timedelta | None = None,
         batch_size: int = MIB,
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
         max_request_bytes: int | None = None,
         compression: str = "none",
-        delivery_timeout_ms: int = 120_000,
+        delivery_timeout_ms: int | timedelta = 120_000,
         partitioner: str = "",
-    ) -> Producer:
+        key_serializer: Serializer[K] | None = None,
+        value_serializer: Serializer[V] | None = None,
+    ) -> Producer[K, V]:
         make = partial(
             api.Client.producer,
             acks=acks,
@@ -151,7 +161,9 @@ class Client:
             delivery_timeout_ms=delivery_timeout_ms,
             partitioner=partitioner,
         )
-        return Producer(self, make)
+        if key_serializer is None and value_serializer is None:
+            return Producer(self, make)
+        return SerializingProducer(self, make, RecordSerializer(key_serializer, value_serializer))
 
     def _open_producer(self, make: Callable[[api.Client], AsyncProducer]) -> tuple[AsyncProducer, Inbox]:
         background = self._connected()
@@ -170,19 +182,22 @@ class Client:
         return self._in_child
 
     @same_doc(api.Client.consumer)
+    @checked
     def consumer(
         self,
-        *topics: str,
+        *topics: str | Iterable[str],
+        pattern: str | re.Pattern[str] | None = None,
+        wait_for_topics: bool = False,
         partitions: Iterable[TopicPartition] = (),
         group_id: str | bytes | None = None,
         group_instance_id: str | bytes | None = None,
         partition_assignment_strategy: str = "",
-        max_poll_interval_ms: int = 300_000,
+        max_poll_interval_ms: int | timedelta = 300_000,
         enable_auto_commit: bool = True,
-        auto_commit_interval_ms: int = 1_000,
+        auto_commit_interval_ms: int | timedelta = 1_000,
         listener: Any = None,
         auto_offset_reset: str | None = None,
-        fetch_max_wait_ms: int = 500,
+        fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 16 * MIB,
         max_partition_fetch_bytes: int = 2 * MIB,
@@ -190,12 +205,17 @@ class Client:
         max_poll_records: int = 10_000,
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
-    ) -> Consumer:
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+    ) -> Consumer[K, V]:
         background = self._connected()
+        make: Callable[..., AsyncConsumer[K, V]] = self._inner.consumer
         inner = background.do(
-            self._inner.consumer,
-            *topics,
-            partitions=list(partitions),
+            make,
+            topic_names(topics),
+            pattern=pattern,
+            wait_for_topics=wait_for_topics,
+            partitions=list(partitions or ()),
             group_id=group_id,
             group_instance_id=group_instance_id,
             partition_assignment_strategy=partition_assignment_strategy,
@@ -212,10 +232,13 @@ class Client:
             max_poll_records=max_poll_records,
             max_decompressed_bytes=max_decompressed_bytes,
             check_crcs=check_crcs,
+            key_deserializer=key_deserializer,
+            value_deserializer=value_deserializer,
         )
         return Consumer(self, background, inner)
 
     @same_doc(api.Client.lookup)
+    @checked
     def lookup(
         self,
         topic: str,
@@ -309,16 +332,17 @@ if hasattr(os, "register_at_fork"):
 
 
 @same_doc(api.connect)
+@checked
 def connect(
     bootstrap: str | Sequence[str],
     *,
     client_id: str = "",
-    request_timeout_ms: int = 30_000,
-    connect_timeout_ms: int = 10_000,
-    retry_backoff_ms: int = 50,
-    retry_backoff_max_ms: int = 1_000,
-    metadata_max_age_ms: int = 60_000,
-    close_timeout_ms: int = 5_000,
+    request_timeout_ms: int | timedelta = 30_000,
+    connect_timeout_ms: int | timedelta = 10_000,
+    retry_backoff_ms: int | timedelta = 50,
+    retry_backoff_max_ms: int | timedelta = 1_000,
+    metadata_max_age_ms: int | timedelta = 60_000,
+    close_timeout_ms: int | timedelta = 5_000,
     ssl: SSLContext | str | bool | None = None,
     user: str = "",
     password: str = "",

@@ -9,17 +9,20 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
+from datetime import timedelta
 from types import FrameType, TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from flyq.client import records
+from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.records import ConsumerRecord, Handler, Offsets
+from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
 from flyq.sync.executor import DaemonExecutor
 from flyq.sync.wrappers import blocking, in_loop, same_doc
@@ -31,16 +34,16 @@ _AT_ONCE = 500
 """Records that `backwards` brings with one call into the loop."""
 
 _BUSY = "another thread is reading from this consumer; use one consumer per thread"
-_NO_RECORDS: Iterable[ConsumerRecord] = ()
+_NO_RECORDS: Iterable[AnyRecord] = ()
 
 
-class Consumer:
+class Consumer(Generic[K, V]):
     """A blocking consumer. Create it with `client.consumer(...)` and use it in `with`.
 
     It starts on first use. Only one thread at a time may read records; any thread may call the other methods.
     """
 
-    def __init__(self, client: object, background: Background, inner: AsyncConsumer) -> None:
+    def __init__(self, client: object, background: Background, inner: AsyncConsumer[K, V]) -> None:
         self._client = client  # an unreferenced client closes itself
         self._background = background
         self._inner = inner
@@ -56,7 +59,7 @@ class Consumer:
         """The effective settings."""
         return self._inner.settings
 
-    def __enter__(self) -> Consumer:
+    def __enter__(self) -> Consumer[K, V]:
         self.start()
         return self
 
@@ -100,11 +103,11 @@ class Consumer:
 
     # -- records ------------------------------------------------------------------------------------------
 
-    def __iter__(self) -> Iterator[ConsumerRecord]:
+    def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
         """Yield records until the consumer is closed. Raises the same errors as `getmany`."""
         return self._iterate()
 
-    def _iterate(self) -> Iterator[ConsumerRecord]:
+    def _iterate(self) -> Iterator[AnyRecord]:
         background = self._background
         while True:
             try:
@@ -120,31 +123,33 @@ class Consumer:
                 yield record
 
     @same_doc(AsyncConsumer.getone)
-    def getone(self) -> ConsumerRecord:
+    def getone(self) -> ConsumerRecord[K, V]:
         return self._next()
 
     @same_doc(AsyncConsumer.getmany)
     def getmany(
-        self, *, timeout_ms: int = 0, max_records: int | None = None
-    ) -> dict[TopicPartition, list[ConsumerRecord]]:
+        self, *, timeout_ms: int | timedelta = 0, max_records: int | None = None
+    ) -> dict[TopicPartition, list[ConsumerRecord[K, V]]]:
 
-        async def get() -> dict[TopicPartition, list[ConsumerRecord]]:
+        async def get() -> dict[TopicPartition, list[AnyRecord]]:
             return await self._inner.getmany(timeout_ms=timeout_ms, max_records=max_records)
 
-        def unwanted(found: dict[TopicPartition, list[ConsumerRecord]]) -> None:
+        def unwanted(found: dict[TopicPartition, list[AnyRecord]]) -> None:
             self._rewind(of_one[0] for of_one in found.values())
 
         with self._poll_lock():
             return self._background.run_taking(get, unwanted)
 
     @same_doc(AsyncConsumer.batches)
-    def batches(self, *, max_records: int | None = None, timeout_ms: int | None = None) -> Iterator[ConsumerBatch]:
+    def batches(
+        self, *, max_records: int | None = None, timeout_ms: int | timedelta | None = None
+    ) -> Iterator[ConsumerBatch[K, V]]:
         inner = self._inner.batches(max_records=max_records, timeout_ms=timeout_ms)
 
-        async def step() -> records.ConsumerBatch | None:
+        async def step() -> records.ConsumerBatch[K, V] | None:
             return await anext(inner, None)
 
-        def unwanted(batch: records.ConsumerBatch | None) -> None:
+        def unwanted(batch: records.ConsumerBatch[K, V] | None) -> None:
             self._rewind(first_of_each(batch.records if batch is not None else ()))
 
         try:
@@ -158,11 +163,11 @@ class Consumer:
             self._end(inner)
 
     @same_doc(AsyncConsumer.backwards)
-    def backwards(self, count: int, *partitions: TopicPartition) -> Iterator[ConsumerRecord]:
+    def backwards(self, count: int, *partitions: TopicPartition) -> Iterator[ConsumerRecord[K, V]]:
         inner = self._inner.backwards(count, *partitions)
 
-        async def some() -> list[ConsumerRecord]:
-            found: list[ConsumerRecord] = []
+        async def some() -> list[AnyRecord]:
+            found: list[AnyRecord] = []
             async for record in inner:
                 found.append(record)
                 if len(found) == _AT_ONCE:
@@ -208,21 +213,22 @@ class Consumer:
     # -- groups -------------------------------------------------------------------------------------------
 
     @same_doc(GroupConsumer.subscribe)
-    def subscribe(self, *topics: str) -> None:
+    def subscribe(self, *topics: str | Iterable[str]) -> None:
         inner = self._inner
         if not isinstance(inner, GroupConsumer):
             raise UsageError("subscribe requires a consumer group: pass group_id to client.consumer(...)")
         self._run(inner.subscribe, *topics)
 
+    @checked
     def run(
         self,
-        handler: Handler,
+        handler: Handler[K, V],
         *,
         concurrency: int = 64,
         ordering: str = "key",
         retry: Retry | None = None,
         dead_letter_topic: str | None = None,
-        shutdown_timeout_ms: int = 5_000,
+        shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
     ) -> None:
@@ -294,7 +300,7 @@ class Consumer:
         self._ready()
         return _PollLock(self._polling)
 
-    def _next(self) -> ConsumerRecord:
+    def _next(self) -> AnyRecord:
         """Return the next record of the current batch, or the first of the next batch."""
         polling = self._polling
         if not polling.acquire(blocking=False):
@@ -312,7 +318,7 @@ class Consumer:
         finally:
             polling.release()
 
-    def _rewind(self, firsts: Iterable[ConsumerRecord]) -> None:
+    def _rewind(self, firsts: Iterable[AnyRecord]) -> None:
         """A call was interrupted while its result came: the records are handed out again."""
         for record in firsts:
             tp = TopicPartition(record.topic, record.partition)
@@ -347,13 +353,13 @@ class _PollLock:
         self._lock.release()
 
 
-class ConsumerBatch:
+class ConsumerBatch(Generic[K, V]):
     """A non-empty list of `records`, and the `offsets` that follow them."""
 
     __slots__ = ("_background", "_inner", "offsets", "records")
 
-    def __init__(self, inner: records.ConsumerBatch, background: Background) -> None:
-        self.records: list[ConsumerRecord] = inner.records
+    def __init__(self, inner: records.ConsumerBatch[K, V], background: Background) -> None:
+        self.records: list[ConsumerRecord[K, V]] = inner.records
         self.offsets: Offsets = inner.offsets
         self._inner = inner
         self._background = background
@@ -363,7 +369,7 @@ class ConsumerBatch:
         self._background.run(self._inner.commit)
 
 
-def first_of_each(found: Iterable[ConsumerRecord]) -> list[ConsumerRecord]:
+def first_of_each(found: Iterable[AnyRecord]) -> list[AnyRecord]:
     """The first record of each partition."""
     firsts: dict[tuple[str, int], ConsumerRecord] = {}
     for record in found:
@@ -375,6 +381,7 @@ class ThreadListener:
     """A rebalance listener whose methods may wait, and call the consumer."""
 
     def __init__(self, listener: Any) -> None:
+        check_listener(listener)
         self._listener = listener
         for name in ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost"):
             refuse_coroutine(getattr(listener, name, None), f"listener's {name}")

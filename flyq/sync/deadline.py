@@ -5,7 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 
+from flyq.client.arguments import to_seconds
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
 
@@ -14,7 +16,7 @@ _of_thread = threading.local()
 
 
 @contextmanager
-def timeout(seconds: float) -> Iterator[None]:
+def timeout(seconds: float | timedelta) -> Iterator[None]:
     """Limit the total time of this thread's blocking calls in a `with` block. If nested, the earliest deadline applies.
 
     Args:
@@ -27,6 +29,7 @@ def timeout(seconds: float) -> Iterator[None]:
         TimeoutError: A call was still waiting at the deadline. It is cancelled where possible.
         UsageError: `seconds` is not a non-negative number.
     """
+    seconds = to_seconds(seconds)
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not seconds >= 0:
         raise UsageError(f"timeout must be a non-negative number of seconds, not {seconds!r}")
     before: float | None = getattr(_of_thread, "until", None)

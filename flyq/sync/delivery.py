@@ -12,8 +12,11 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
+from numbers import Real
 from typing import TYPE_CHECKING, TypeAlias
 
+from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.producer import batch
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import RecordMetadata
@@ -70,7 +73,7 @@ class Delivery:
         inner = self._inner
         return inner.done if inner is not None else self._error is not None
 
-    def result(self, timeout: float | None = None) -> RecordMetadata:
+    def result(self, timeout: float | timedelta | None = None) -> RecordMetadata:
         """Wait for the record to be acknowledged.
 
         Args:
@@ -89,7 +92,7 @@ class Delivery:
         assert self._inner is not None
         return self._inner.result()
 
-    def exception(self, timeout: float | None = None) -> FlyqError | None:
+    def exception(self, timeout: float | timedelta | None = None) -> FlyqError | None:
         """Wait for the delivery to complete.
 
         Args:
@@ -101,8 +104,10 @@ class Delivery:
         Raises:
             TimeoutError: The delivery is still pending.
         """
+        if timeout is not None and not isinstance(timeout, (int, float, timedelta, Real)):
+            raise wrong_type("timeout", "float | timedelta | None", timeout)
         if not self.done:
-            self._wait(timeout)
+            self._wait(to_seconds(timeout))
         inner = self._inner
         error = self._error if inner is None else inner.exception()
         return None if error is None else _own(error)
@@ -113,6 +118,8 @@ class Delivery:
         Args:
             callback: Called with this delivery in the background thread, which logs its exceptions. It must not block.
         """
+        if not callable(callback):
+            raise wrong_type("callback", "a function", callback)
         if self.done:
             callback(self)
             return

@@ -7,11 +7,12 @@ import threading
 import time
 from asyncio import _get_running_loop
 from collections.abc import Callable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
-from typing import Protocol
+from typing import Any, Generic, Protocol
 
 from flyq.client.api import Client as AsyncClient
+from flyq.client.arguments import check_destination, checked, to_ms
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.producer import Producer as AsyncProducer
@@ -23,6 +24,7 @@ from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.model.limits import MIB
 from flyq.records.builder import check_timestamp, record_size
 from flyq.records.message import HeadersLike, Message
+from flyq.records.type_variables import K, V
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.wrappers import same_doc
@@ -38,12 +40,12 @@ class ProducerOwner(Protocol):
 
     _starting: threading.Lock
 
-    def _open_producer(self, make: Callable[[AsyncClient], AsyncProducer]) -> tuple[AsyncProducer, Inbox]: ...
+    def _open_producer(self, make: Callable[[AsyncClient], AsyncProducer]) -> tuple[AsyncProducer[Any, Any], Inbox]: ...
 
     def _for_child(self) -> ProducerOwner: ...
 
 
-class Producer:
+class Producer(Generic[K, V]):
     """A thread-safe producer. Create it with `client.producer(...)` and use it in `with`.
 
     Each thread's records reach a partition in call order. A producer that has sent nothing can be used in forked
@@ -73,7 +75,7 @@ class Producer:
         """The effective settings."""
         return self._inner.settings
 
-    def __enter__(self) -> Producer:
+    def __enter__(self) -> Producer[K, V]:
         if self._background.forked:
             self._reopen()
         self._background.check()
@@ -89,9 +91,9 @@ class Producer:
     def send_nowait(
         self,
         topic: str,
-        value: bytes | None = None,
+        value: V | None = None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -134,9 +136,9 @@ class Producer:
     def send(
         self,
         topic: str,
-        value: bytes | None = None,
+        value: V | None = None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -179,9 +181,9 @@ class Producer:
     def send_and_wait(
         self,
         topic: str,
-        value: bytes | None = None,
+        value: V | None = None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -220,12 +222,14 @@ class Producer:
     def _delivery(
         self,
         topic: str,
-        value: bytes | None,
-        key: bytes | None,
+        value: Any,
+        key: Any,
         headers: HeadersLike | None,
         partition: int | None,
         timestamp: int | datetime | None,
     ) -> Delivery:
+        if type(topic) is not str:
+            check_destination(topic, partition)
         size = record_size(key, value, None) + EMPTY_SIZE
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
         stamp = _wall_ms() if timestamp is None else check_timestamp(timestamp)
@@ -238,11 +242,7 @@ class Producer:
         self,
         topic: str,
         records: Sequence[
-            bytes
-            | tuple[bytes | None, bytes | None]
-            | tuple[bytes | None, bytes | None, HeadersLike | None]
-            | Message
-            | None
+            V | tuple[K | None, V | None] | tuple[K | None, V | None, HeadersLike | None] | Message[K, V] | None
         ],
         *,
         partition: int | None = None,
@@ -269,10 +269,11 @@ class Producer:
         self._background.run(wait)
 
     @same_doc(AsyncProducer.flush)
-    def flush(self, timeout_ms: int | None = None) -> None:
+    @checked
+    def flush(self, timeout_ms: int | timedelta | None = None) -> None:
         if self._background.forked and not self._inbox.used:
             return
-        self._background.run(self._flush, timeout_ms)
+        self._background.run(self._flush, to_ms(timeout_ms))
 
     async def _flush(self, timeout_ms: int | None) -> None:
         until = None if timeout_ms is None else self._background.loop.time() + timeout_ms / 1000
@@ -286,7 +287,8 @@ class Producer:
         left = None if until is None else max(0, round((until - self._background.loop.time()) * 1000))
         await self._inner.flush(left)
 
-    def close(self, timeout_ms: int | None = None) -> None:
+    @checked
+    def close(self, timeout_ms: int | timedelta | None = None) -> None:
         """Flush and close. Records that are not acknowledged in time fail with `ClientClosed`.
 
         Closing in a forked child does not affect the parent's producer.
@@ -297,7 +299,7 @@ class Producer:
         if self._background.forked:
             self._inbox.closed = True
         elif not self._inbox.has_ended:
-            self._background.run(self._inbox.finish, timeout_ms)
+            self._background.run(self._inbox.finish, to_ms(timeout_ms))
 
     def _check_open(self) -> None:
         if self._background.forked:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -184,3 +185,29 @@ async def test_the_feature_level_rises_with_the_first_user_and_not_before(door: 
         assert door.broker.core.image.feature_level == 1
         await client.admin.create_user("ann")
         assert door.broker.core.image.feature_level == 2
+
+
+@pytest.mark.parametrize("group", [None, "shop"])
+async def test_a_pattern_matches_only_readable_topics(door: Door, group: str | None) -> None:
+    async with asyncio.timeout(60), door.connect(ADMIN) as client:
+        await client.admin.create_topics(["in.a", "out", "secrets"])
+        await client.admin.create_user("admin")
+        await client.admin.create_user("shop")
+        await client.admin.alter_acls(
+            [
+                EVERYTHING,
+                Acl(SHOP, Operation.ALL, ResourceKind.TOPIC, "in.", prefix=True),
+                Acl(SHOP, Operation.READ, ResourceKind.TOPIC, "__", prefix=True),
+                Acl(SHOP, Operation.WRITE, ResourceKind.TOPIC, "out"),
+                Acl(SHOP, Operation.READ, ResourceKind.GROUP, "shop"),
+            ]
+        )
+        await client.admin.enforce_acls(True)
+        async with door.connect(SHOP) as shop, shop.consumer(pattern=".*", group_id=group) as consumer:
+            assert {tp.topic for tp in consumer.assignment} == {"in.a"}
+            await client.admin.delete_topics(["in.a"])
+            await client.admin.create_topics(["in.b"])
+            await shop.producer().send_and_wait("in.b", b"1")
+            assert (await consumer.getone()).topic == "in.b"
+            with pytest.raises(e.NotAuthorized):
+                await shop.consumer("secrets", wait_for_topics=True).start()

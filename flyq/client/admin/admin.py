@@ -6,6 +6,7 @@ Operations that need paging, batching or several requests are implemented in the
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 from flyq.client.admin.cluster import ClusterAdmin, ElectionOutcome
@@ -16,6 +17,7 @@ from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, Index
 from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
+from flyq.client.arguments import checked_methods, to_ms, to_seconds, to_timestamp
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.consumer.lag import Lag
@@ -37,6 +39,7 @@ __all__ = ["Admin", "BrokerLog", "TopicOutcome"]
 T = TypeVar("T")
 
 
+@checked_methods
 class Admin:
     """Manages topics, groups, brokers and security. Get one from `client.admin`.
 
@@ -61,7 +64,7 @@ class Admin:
         self,
         topics: Mapping[str, Mapping[str, Any] | None] | Iterable[str],
         *,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
         raise_errors: bool = True,
     ) -> dict[str, TopicOutcome]:
@@ -83,11 +86,11 @@ class Admin:
             InvalidConfig: A configuration key or value is invalid.
         """
         return await self._topics.create_topics(
-            topics, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
+            topics, timeout_ms=to_ms(timeout_ms), validate_only=validate_only, raise_errors=raise_errors
         )
 
     async def delete_topics(
-        self, topics: Iterable[str], *, timeout_ms: int = 30_000, raise_errors: bool = True
+        self, topics: Iterable[str], *, timeout_ms: int | timedelta = 30_000, raise_errors: bool = True
     ) -> dict[str, TopicOutcome]:
         """Delete topics and their records, and wait until no broker serves them.
 
@@ -102,13 +105,13 @@ class Admin:
         Raises:
             UnknownTopic: A topic does not exist.
         """
-        return await self._topics.delete_topics(topics, timeout_ms=timeout_ms, raise_errors=raise_errors)
+        return await self._topics.delete_topics(topics, timeout_ms=to_ms(timeout_ms), raise_errors=raise_errors)
 
     async def alter_topics(
         self,
         topics: Mapping[str, Mapping[str, Any]],
         *,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
         raise_errors: bool = True,
     ) -> dict[str, TopicOutcome]:
@@ -129,7 +132,7 @@ class Admin:
             InvalidConfig: A configuration key or value is invalid.
         """
         return await self._topics.alter_topics(
-            topics, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
+            topics, timeout_ms=to_ms(timeout_ms), validate_only=validate_only, raise_errors=raise_errors
         )
 
     async def alter_configs(self, topic: str, set: Mapping[str, Any] | None = None, remove: Iterable[str] = ()) -> None:
@@ -176,7 +179,9 @@ class Admin:
         """
         return await self._topics.describe_topics(topics, raise_errors=raise_errors)
 
-    async def list_offsets(self, at: Mapping[TopicPartition, int | str]) -> dict[TopicPartition, m.OffsetResult]:
+    async def list_offsets(
+        self, at: Mapping[TopicPartition, int | str | datetime]
+    ) -> dict[TopicPartition, m.OffsetResult]:
         """Look up offsets by position or timestamp.
 
         Args:
@@ -190,10 +195,10 @@ class Admin:
             UnknownTopic: A topic does not exist.
             UsageError: A position name is unknown.
         """
-        return await self._topics.list_offsets(at)
+        return await self._topics.list_offsets({tp: to_timestamp("at", where) for tp, where in at.items()})
 
     async def delete_records(
-        self, before: Mapping[TopicPartition, int], *, timeout_ms: int = 30_000
+        self, before: Mapping[TopicPartition, int], *, timeout_ms: int | timedelta = 30_000
     ) -> dict[TopicPartition, int]:
         """Advance the log start offset of partitions. Disk space is freed in whole segments.
 
@@ -207,7 +212,7 @@ class Admin:
         Raises:
             OffsetOutOfRange: An offset is past the high watermark.
         """
-        return await self._topics.delete_records(before, timeout_ms=timeout_ms)
+        return await self._topics.delete_records(before, timeout_ms=to_ms(timeout_ms))
 
     async def describe_logs(
         self,
@@ -287,7 +292,7 @@ class Admin:
         groups: Iterable[GroupName],
         *,
         dry_run: bool = False,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         raise_errors: bool = True,
     ) -> dict[bytes, FlyqError | None]:
         """Delete empty groups and their committed offsets.
@@ -306,11 +311,11 @@ class Admin:
             UnknownGroup: The group does not exist.
         """
         return await self._groups.delete_groups(
-            groups, dry_run=dry_run, timeout_ms=timeout_ms, raise_errors=raise_errors
+            groups, dry_run=dry_run, timeout_ms=to_ms(timeout_ms), raise_errors=raise_errors
         )
 
     async def remove_group_members(
-        self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int = 30_000
+        self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int | timedelta = 30_000
     ) -> int:
         """Remove members from a group. Members that are still running may rejoin.
 
@@ -325,7 +330,7 @@ class Admin:
         Raises:
             UnknownGroup: The group does not exist.
         """
-        return await self._groups.remove_group_members(group, members, timeout_ms=timeout_ms)
+        return await self._groups.remove_group_members(group, members, timeout_ms=to_ms(timeout_ms))
 
     async def reset_group_offsets(
         self,
@@ -333,7 +338,7 @@ class Admin:
         offsets: Mapping[TopicPartition, int | OffsetAndMetadata | None],
         *,
         dry_run: bool = False,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
     ) -> None:
         """Atomically set the committed offsets of an empty group, creating the group if needed.
 
@@ -349,7 +354,7 @@ class Admin:
             UnknownPartition: A partition does not exist.
             OffsetConflict: An offset was changed concurrently.
         """
-        await self._groups.reset_group_offsets(group, offsets, dry_run=dry_run, timeout_ms=timeout_ms)
+        await self._groups.reset_group_offsets(group, offsets, dry_run=dry_run, timeout_ms=to_ms(timeout_ms))
 
     async def alter_group(
         self,
@@ -357,7 +362,7 @@ class Admin:
         set: Mapping[str, Any] | None = None,
         remove: Iterable[str] = (),
         *,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
     ) -> None:
         """Change the configuration of a group.
 
@@ -372,7 +377,7 @@ class Admin:
             InvalidConfig: A configuration key or value is invalid.
             UnknownGroup: The group does not exist.
         """
-        await self._groups.alter_group(group, set, remove, timeout_ms=timeout_ms)
+        await self._groups.alter_group(group, set, remove, timeout_ms=to_ms(timeout_ms))
 
     async def export_group_offsets(self, group: GroupName) -> dict[str, Any]:
         """Export a group's committed offsets.
@@ -435,7 +440,7 @@ class Admin:
         self,
         partitions: Iterable[TopicPartition],
         *,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
         raise_errors: bool = True,
     ) -> dict[TopicPartition, ElectionOutcome]:
@@ -455,7 +460,7 @@ class Admin:
             UnknownTopic: A topic does not exist.
         """
         return await self._cluster.elect_leaders(
-            partitions, timeout_ms=timeout_ms, validate_only=validate_only, raise_errors=raise_errors
+            partitions, timeout_ms=to_ms(timeout_ms), validate_only=validate_only, raise_errors=raise_errors
         )
 
     async def plan_reassignments(
@@ -483,7 +488,7 @@ class Admin:
         targets: Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment],
         *,
         throttle: int | None = None,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
     ) -> list[Reassignment]:
         """Start moving replicas, or change running reassignments. Nothing starts if any target is invalid.
@@ -504,7 +509,7 @@ class Admin:
             UnknownPartition: A partition does not exist.
             UnknownTopic: A topic does not exist.
         """
-        return await self._reassignments.reassign(targets, throttle, timeout_ms, validate_only)
+        return await self._reassignments.reassign(targets, throttle, to_ms(timeout_ms), validate_only)
 
     async def list_reassignments(self, topics: Iterable[str] | None = None) -> list[Reassignment]:
         """List the running reassignments.
@@ -524,7 +529,7 @@ class Admin:
         self,
         partitions: Iterable[TopicPartition] | None = None,
         *,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
     ) -> list[TopicPartition]:
         """Return partitions that are being reassigned to their original replicas.
@@ -540,10 +545,10 @@ class Admin:
         Raises:
             MetadataConflict: A partition has no leader, or too few of its original replicas are in sync.
         """
-        return await self._reassignments.cancel(partitions, timeout_ms, validate_only)
+        return await self._reassignments.cancel(partitions, to_ms(timeout_ms), validate_only)
 
     async def wait_for_reassignments(
-        self, partitions: Iterable[TopicPartition] | None = None, *, timeout: float | None = None
+        self, partitions: Iterable[TopicPartition] | None = None, *, timeout: float | timedelta | None = None
     ) -> None:
         """Wait until reassignments have completed or were cancelled, even while brokers restart.
 
@@ -554,7 +559,7 @@ class Admin:
         Raises:
             RequestTimedOut: The timeout expired. The reassignments continue.
         """
-        await self._reassignments.wait(partitions, timeout)
+        await self._reassignments.wait(partitions, to_seconds(timeout))
 
     async def recover_partition(
         self,
@@ -562,7 +567,7 @@ class Admin:
         broker: c.BrokerDescription,
         reason: str,
         *,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
     ) -> c.RecoverPartitionResponse:
         """Force a leader on a partition that has no eligible replica. Acknowledged records may be lost permanently.
@@ -588,10 +593,12 @@ class Admin:
             broker_id=broker.broker_id,
             incarnation=broker.incarnation,
             reason=reason,
-            timeout_ms=timeout_ms,
+            timeout_ms=to_ms(timeout_ms),
             validate_only=validate_only,
         )
-        return await self._executor.write(apis.RECOVER_PARTITION, request, c.RecoverPartitionResponse, timeout_ms)
+        return await self._executor.write(
+            apis.RECOVER_PARTITION, request, c.RecoverPartitionResponse, to_ms(timeout_ms)
+        )
 
     async def describe_cluster_configs(self) -> dict[str, m.ConfigValue]:
         """Return the cluster-wide topic defaults, with the source of each value."""
@@ -604,7 +611,7 @@ class Admin:
         remove: Sequence[str] = (),
         *,
         expected: Mapping[str, str | None] | None = None,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
     ) -> dict[str, str]:
         """Change the cluster-wide topic defaults.
@@ -627,13 +634,15 @@ class Admin:
             config_strings(set or {}),
             list(remove),
             None if expected is None else dict(expected),
-            timeout_ms,
+            to_ms(timeout_ms),
             validate_only,
         )
-        found = await self._executor.write(apis.ALTER_CONFIGS, request, c.AlterConfigsResponse, timeout_ms)
+        found = await self._executor.write(apis.ALTER_CONFIGS, request, c.AlterConfigsResponse, to_ms(timeout_ms))
         return found.configs
 
-    async def add_broker(self, broker_id: int, *, timeout_ms: int = 30_000, validate_only: bool = False) -> bool:
+    async def add_broker(
+        self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
+    ) -> bool:
         """Allow a new observer to join. `flyq admin brokers add` also writes its files.
 
         Args:
@@ -647,10 +656,12 @@ class Admin:
         Raises:
             InvalidRequest: The ID is taken, the cluster is full or has one voter, or a broker needs an upgrade.
         """
-        return await self._cluster.alter_broker(c.AlterBrokerRequest(broker_id, "add", timeout_ms, validate_only))
+        return await self._cluster.alter_broker(
+            c.AlterBrokerRequest(broker_id, "add", to_ms(timeout_ms), validate_only)
+        )
 
     async def drain_broker(
-        self, broker_id: int, *, cancel: bool = False, timeout_ms: int = 30_000, validate_only: bool = False
+        self, broker_id: int, *, cancel: bool = False, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
     ) -> bool:
         """Stop placing new replicas on an observer. Its existing replicas stay until they are reassigned.
 
@@ -669,10 +680,12 @@ class Admin:
             InvalidReplicationFactor: Too few brokers would remain for a topic.
         """
         return await self._cluster.alter_broker(
-            c.AlterBrokerRequest(broker_id, "resume" if cancel else "drain", timeout_ms, validate_only)
+            c.AlterBrokerRequest(broker_id, "resume" if cancel else "drain", to_ms(timeout_ms), validate_only)
         )
 
-    async def remove_broker(self, broker_id: int, *, timeout_ms: int = 30_000, validate_only: bool = False) -> bool:
+    async def remove_broker(
+        self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
+    ) -> bool:
         """Remove a drained observer. Its process exits, and its ID cannot be used again.
 
         Args:
@@ -688,14 +701,16 @@ class Admin:
             InvalidRequest: The broker is a voter, or is not draining.
             MetadataConflict: It still has replicas.
         """
-        return await self._cluster.alter_broker(c.AlterBrokerRequest(broker_id, "remove", timeout_ms, validate_only))
+        return await self._cluster.alter_broker(
+            c.AlterBrokerRequest(broker_id, "remove", to_ms(timeout_ms), validate_only)
+        )
 
     async def describe_raft(self) -> dict[int, c.DescribeRaftResponse | FlyqError]:
         """Return each broker's view of the Raft quorum, or its error, by broker ID."""
         return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse)
 
     async def transfer_raft(
-        self, target: int | None = None, *, timeout_ms: int = 10_000, validate_only: bool = False
+        self, target: int | None = None, *, timeout_ms: int | timedelta = 10_000, validate_only: bool = False
     ) -> c.TransferRaftResponse:
         """Transfer Raft leadership, and with it the controller role.
 
@@ -712,7 +727,7 @@ class Admin:
             NotLeader: No Raft leader is elected.
             NotAvailable: Leadership cannot be transferred now.
         """
-        return await self._cluster.transfer_raft(target, timeout_ms=timeout_ms, validate_only=validate_only)
+        return await self._cluster.transfer_raft(target, timeout_ms=to_ms(timeout_ms), validate_only=validate_only)
 
     async def describe_health(self, *, raise_errors: bool = True) -> dict[int, list[str]]:
         """Check the health of all brokers.
@@ -786,7 +801,7 @@ class Admin:
         partitions: Collection[int] | None = None,
         brokers: Collection[int] | None = None,
         wait: bool = False,
-        wait_seconds: float | None = None,
+        wait_seconds: float | timedelta | None = None,
         validate_only: bool = False,
     ) -> list[CompactionOutcome]:
         """Compact now, ignoring `min.cleanable.dirty.ratio`. The minimum lag and bandwidth limit still apply.
@@ -811,7 +826,7 @@ class Admin:
             partitions=partitions,
             brokers=brokers,
             wait=wait,
-            wait_seconds=wait_seconds,
+            wait_seconds=to_seconds(wait_seconds),
             validate_only=validate_only,
         )
 
@@ -909,7 +924,7 @@ class Admin:
         self,
         user: str,
         *,
-        expires_ms: int = 0,
+        expires_ms: int | datetime = 0,
         scopes: Sequence[Operation] = (),
         note: str = "",
         validate_only: bool = False,
@@ -930,14 +945,18 @@ class Admin:
             UnknownUser: The user does not exist.
         """
         return await self._security.create_token(
-            user, expires_ms=expires_ms, scopes=scopes, note=note, validate_only=validate_only
+            user,
+            expires_ms=to_timestamp("expires_ms", expires_ms),
+            scopes=scopes,
+            note=note,
+            validate_only=validate_only,
         )
 
     async def alter_token(
         self,
         token_id: str,
         *,
-        expires_ms: int | None = None,
+        expires_ms: int | datetime | None = None,
         scopes: Sequence[Operation] | None = None,
         note: str | None = None,
         validate_only: bool = False,
@@ -955,7 +974,11 @@ class Admin:
             UnknownToken: The token does not exist.
         """
         await self._security.alter_token(
-            token_id, expires_ms=expires_ms, scopes=scopes, note=note, validate_only=validate_only
+            token_id,
+            expires_ms=to_timestamp("expires_ms", expires_ms),
+            scopes=scopes,
+            note=note,
+            validate_only=validate_only,
         )
 
     async def delete_token(self, token_id: str, *, validate_only: bool = False) -> None:

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
-from flyq.client.admin.topics import TopicAdmin
+from flyq.client.admin.topics import TopicAdmin, config_strings
 from flyq.client.consumer.lag import Lag, OffsetLag, lag_of, measure_lag
 from flyq.client.group.offsets import as_offset, as_partition, fetch_committed
 from flyq.client.records import OffsetAndMetadata
@@ -177,7 +177,7 @@ class GroupAdmin:
     async def alter_group(
         self, group: GroupName, set: Mapping[str, Any] | None, remove: Iterable[str], *, timeout_ms: int
     ) -> None:
-        configs = {key: str(value) for key, value in (set or {}).items()}
+        configs = config_strings(set or {})
         request = o.AlterGroupRequest(id_bytes("group", group), configs, list(remove), timeout_ms)
         await self._one(apis.ALTER_GROUP, request, timeout_ms)
 

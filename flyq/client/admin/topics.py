@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from typing import Any
 
 import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
+from flyq.client.arguments import to_ms
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error, list_offsets
 from flyq.model.errors import FlyqError, UsageError, error_from_code
@@ -223,4 +225,10 @@ def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
 
 def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
     """Convert configuration values to their wire format."""
-    return {key: str(value).lower() if isinstance(value, bool) else str(value) for key, value in configs.items()}
+    return {key: _config_string(value) for key, value in configs.items()}
+
+
+def _config_string(value: object) -> str:
+    if isinstance(value, timedelta):
+        return f"{to_ms(value)}ms"  # with a unit, so that a size or a count refuses it
+    return str(value).lower() if isinstance(value, bool) else str(value)

@@ -12,20 +12,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
+from datetime import datetime, timedelta
 from functools import partial
+from numbers import Real
 from types import TracebackType
+from typing import Generic, NamedTuple
 
+from flyq.client.arguments import checked, is_partition, to_ms, to_timestamp, wrong_type
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import first_error, list_offsets
+from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.cursor import Cursor
 from flyq.client.consumer.decode import is_heavy, read_run
+from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
-from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
+from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
 from flyq.client.retry import Retry
+from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import stopwatch
 from flyq.model.errors import (
@@ -34,6 +41,7 @@ from flyq.model.errors import (
     CorruptLog,
     FlyqError,
     RequestTimedOut,
+    UndecodableRecord,
     UnknownPartition,
     UnsupportedCodec,
     UsageError,
@@ -41,15 +49,24 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
 from flyq.records.header import parse_header
+from flyq.records.type_variables import K, V
 
-_Records = dict[TopicPartition, list[ConsumerRecord]]
+_Records = dict[TopicPartition, list[AnyRecord]]
 
 _YIELD_INTERVAL = 0.005
 """Seconds after which a consumer that never has to wait lets the loop run once."""
 _MAX_TURN_RECORDS = 8192
 
 
-class Consumer:
+class _Undecodable(NamedTuple):
+    """The record at a partition's position could not be deserialized. A new generation makes this obsolete."""
+
+    state: PartitionState
+    generation: int
+    error: UndecodableRecord
+
+
+class Consumer(Generic[K, V]):
     """Reads records from topics or partitions. Create one with `client.consumer()` and use it as a context manager.
 
     Only one caller at a time may wait for records; the other methods may be called concurrently. Reading, seeking and
@@ -62,6 +79,8 @@ class Consumer:
         settings: ConsumerSettings,
         topics: Sequence[str] = (),
         partitions: Iterable[TopicPartition] = (),
+        deserializer: RecordDeserializer | None = None,
+        discovery: TopicDiscovery | None = None,
     ) -> None:
         self.settings = settings
         self._cluster = cluster
@@ -69,6 +88,10 @@ class Consumer:
         self._partitions = tuple(partitions)
         if self._topics and self._partitions:
             raise UsageError("pass either topics or partitions, not both")
+        self._discovery = discovery
+        self._deserializer = deserializer
+        self._keeps_bytes = False
+        self._undecodable: _Undecodable | None = None
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
         self._found = PollBuffer()
@@ -83,7 +106,7 @@ class Consumer:
 
     # -- life ---------------------------------------------------------------------------------------------
 
-    async def __aenter__(self) -> Consumer:
+    async def __aenter__(self) -> Consumer[K, V]:
         await self.start()
         return self
 
@@ -106,6 +129,9 @@ class Consumer:
             raise UsageError("the consumer was already started or closed")
         self._fetcher = Fetcher(self._cluster, self.settings)
         try:
+            if self._discovery is not None:
+                self._topics = await self._discovery.initial_topics()
+                self._fetcher.resolver.drops_deleted = True
             if self._topics:
                 wanted = [
                     TopicPartition(topic, partition)
@@ -116,14 +142,28 @@ class Consumer:
                 await self._assign(wanted)
             elif self._partitions:
                 await self._assign(self._partitions)
+            if self._discovery is not None and not self._closed:
+                self._discovery.start(self._discovered)
         except BaseException:
             await self.aclose()
             raise
+
+    def _discovered(self, topics: Mapping[str, TopicView]) -> None:
+        fetcher = self._open_fetcher()
+        fetcher.topics = tuple(topics)
+        fetcher.resolver.soon()
+
+    def _stop_discovery(self) -> None:
+        if self._discovery is not None and self._fetcher is not None:
+            self._discovery.stop()
+            self._discovery = None
+            self._fetcher.resolver.drops_deleted = False
 
     async def aclose(self) -> None:
         """Close the consumer immediately. Iteration ends, and other pending calls raise `ClientClosed`."""
         self._cluster.check_loop()
         self._closed = True
+        self._stop_discovery()
         if self._fetcher is not None:
             self._fetcher.stop()
             self._fetcher.state.assign((), None)
@@ -136,6 +176,7 @@ class Consumer:
 
     # -- assignment and positions -------------------------------------------------------------------------
 
+    @checked
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
         """Replace the assignment.
 
@@ -149,6 +190,7 @@ class Consumer:
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
         self._open_fetcher().topics = ()
+        self._stop_discovery()
         await self._assign(partitions)
 
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
@@ -191,6 +233,7 @@ class Consumer:
         self._found.drop(state.tp)
         self._open_fetcher().changed()
 
+    @checked
     async def seek_to_beginning(self, *partitions: TopicPartition) -> None:
         """Seek to the log start offset.
 
@@ -203,6 +246,7 @@ class Consumer:
         """
         await self._look_up(Reset(AT_EARLIEST), partitions)
 
+    @checked
     async def seek_to_end(self, *partitions: TopicPartition) -> None:
         """Seek to the high watermark, so that only new records are read.
 
@@ -215,17 +259,19 @@ class Consumer:
         """
         await self._look_up(Reset(AT_LATEST), partitions)
 
-    async def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
+    @checked
+    async def seek_to_time(self, timestamp_ms: int | datetime, *partitions: TopicPartition) -> None:
         """Seek to the first record at or after a timestamp, or to the end if there is none.
 
         Args:
-            timestamp_ms: Milliseconds since the Unix epoch.
+            timestamp_ms: A `datetime`, or milliseconds since the Unix epoch.
             *partitions: The default is all assigned partitions.
 
         Raises:
             UsageError: A partition is not assigned, or the timestamp is not a non-negative integer.
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
+        timestamp_ms = to_timestamp("timestamp_ms", timestamp_ms)
         if type(timestamp_ms) is not int or timestamp_ms < 0:
             raise UsageError(
                 f"timestamp_ms must be a non-negative integer (milliseconds since 1970), not {timestamp_ms!r}"
@@ -249,6 +295,7 @@ class Consumer:
         await self._resolved([partition])
         return self._state(partition).position
 
+    @checked
     def pause(self, *partitions: TopicPartition) -> None:
         """Stop returning records from partitions until `resume` is called.
 
@@ -265,6 +312,7 @@ class Consumer:
                 fetcher.state.read_again(state)  # the rest of the batch
         fetcher.changed()
 
+    @checked
     def resume(self, *partitions: TopicPartition) -> None:
         """Resume reading paused partitions.
 
@@ -296,6 +344,7 @@ class Consumer:
         """
         return self._state(partition).high_watermark
 
+    @checked
     async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         """Look up the first available offsets.
 
@@ -310,6 +359,7 @@ class Consumer:
         """
         return await self._offsets(dict.fromkeys(partitions, AT_EARLIEST))
 
+    @checked
     async def end_offsets(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         """Look up the end offsets.
 
@@ -324,13 +374,14 @@ class Consumer:
         """
         return await self._offsets(dict.fromkeys(partitions, AT_LATEST))
 
+    @checked
     async def offsets_for_times(
-        self, times: Mapping[TopicPartition, int]
+        self, times: Mapping[TopicPartition, int | datetime]
     ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
         """Look up offsets by timestamp.
 
         Args:
-            times: A timestamp for each partition, in milliseconds since the Unix epoch.
+            times: For each partition, a `datetime` or milliseconds since the Unix epoch.
 
         Returns:
             For each partition, the first record at or after the timestamp, or None if there is none.
@@ -339,9 +390,10 @@ class Consumer:
             UsageError: A timestamp is not a non-negative integer.
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
         """
-        if any(type(at) is not int or at < 0 for at in times.values()):
+        timestamps = {tp: to_timestamp("times", at) for tp, at in times.items()}
+        if any(type(at) is not int or at < 0 for at in timestamps.values()):
             raise UsageError("timestamps must be non-negative integers (milliseconds since 1970)")
-        found = await list_offsets(self._cluster, times)
+        found = await list_offsets(self._cluster, timestamps)
         first_error(found)
         return {
             tp: OffsetAndTimestamp(result.offset, result.timestamp) if result.offset >= 0 else None
@@ -350,7 +402,7 @@ class Consumer:
         }
 
     def skip_corrupt(self) -> dict[TopicPartition, int]:
-        """Skip the data that caused `CorruptBatch`, `UnsupportedCodec` or `CorruptLog`.
+        """Skip the data that caused `UndecodableRecord`, `CorruptBatch`, `UnsupportedCodec` or `CorruptLog`.
 
         After `CorruptLog`, reading resumes where the broker can read its log again, which may skip intact records.
 
@@ -359,6 +411,13 @@ class Consumer:
         """
         fetcher = self._open_fetcher()
         skipped: dict[TopicPartition, int] = {}
+        if (failed := self._current_undecodable()) is not None:
+            self._undecodable = None
+            failed.state.position = failed.error.record.offset + 1
+            if self._hand_out({failed.state.tp: [failed.error.record]}):  # a group commits it like a returned record
+                skipped[failed.state.tp] = failed.state.position
+            fetcher.changed()
+            return skipped
         for tp, state in fetcher.state.partitions.items():
             if state.ready or self._is_partly_consumed(state):
                 continue  # its turn has not come
@@ -371,11 +430,11 @@ class Consumer:
 
     # -- records ------------------------------------------------------------------------------------------
 
-    def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
+    def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over records until the consumer is closed. Raises the same errors as `getmany`."""
         return self._iterate()
 
-    async def _iterate(self) -> AsyncIterator[ConsumerRecord]:
+    async def _iterate(self) -> AsyncIterator[AnyRecord]:
         while not self._closed:
             try:
                 record, cursor = await self._next_records()
@@ -387,7 +446,7 @@ class Consumer:
             del cursor  # frees its batches while waiting for more
             self._begin_call()
 
-    async def _next_records(self) -> tuple[ConsumerRecord, Cursor]:
+    async def _next_records(self) -> tuple[AnyRecord, Cursor]:
         """Wait for a record. Return it with a cursor over the decoded records that follow it."""
         while True:
             self._begin_call()
@@ -420,7 +479,7 @@ class Consumer:
         chunk.at = end
         chunk.state.position = last.offset + 1 if end < len(chunk.records) else chunk.next_offset
 
-    async def getone(self) -> ConsumerRecord:
+    async def getone(self) -> ConsumerRecord[K, V]:
         """Wait for one record.
 
         Returns:
@@ -437,8 +496,8 @@ class Consumer:
                 return found[chunk.state.tp][0]
 
     async def getmany(
-        self, *, timeout_ms: int = 0, max_records: int | None = None
-    ) -> dict[TopicPartition, list[ConsumerRecord]]:
+        self, *, timeout_ms: int | timedelta = 0, max_records: int | None = None
+    ) -> dict[TopicPartition, list[ConsumerRecord[K, V]]]:
         """Read the available records. A cancelled call consumes nothing.
 
         Args:
@@ -450,11 +509,17 @@ class Consumer:
 
         Raises:
             CorruptBatch: The next batch is corrupt. See `skip_corrupt`.
+            UndecodableRecord: A deserializer failed on the next record. See `skip_corrupt`.
             OffsetOutOfRange: The position is not in the log and `auto_offset_reset` is `"none"`.
             UsageError: An argument is out of range, or another call is already waiting for records.
             FlyqError: Any other error that cannot be retried, such as `UnknownTopic`.
         """
         limit = self.settings.max_poll_records if max_records is None else max_records
+        if not isinstance(timeout_ms, (int, float, timedelta, Real)):
+            raise wrong_type("timeout_ms", "int | timedelta", timeout_ms)
+        if not isinstance(limit, (int, Real)):
+            raise wrong_type("max_records", "int | None", limit)
+        timeout_ms = to_ms(timeout_ms)
         if limit < 1 or timeout_ms < 0:
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         self._begin_call()
@@ -462,9 +527,10 @@ class Consumer:
         await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
         return self._hand_out(found.records)
 
+    @checked
     async def batches(
-        self, *, max_records: int | None = None, timeout_ms: int | None = None
-    ) -> AsyncIterator[ConsumerBatch]:
+        self, *, max_records: int | None = None, timeout_ms: int | timedelta | None = None
+    ) -> AsyncIterator[ConsumerBatch[K, V]]:
         """Iterate over batches of records until the consumer is closed.
 
         Args:
@@ -479,6 +545,7 @@ class Consumer:
             FlyqError: See `getmany`.
         """
         limit = self.settings.max_poll_records if max_records is None else max_records
+        timeout_ms = to_ms(timeout_ms)
         if limit < 1 or (timeout_ms is not None and timeout_ms < 0):
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         while not self._closed:
@@ -493,7 +560,8 @@ class Consumer:
             if records := self._hand_out(found.records):
                 yield self._batch(records)
 
-    async def backwards(self, count: int, *partitions: TopicPartition) -> AsyncIterator[ConsumerRecord]:
+    @checked
+    async def backwards(self, count: int, *partitions: TopicPartition) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over the latest records, newest first, without changing positions.
 
         Args:
@@ -510,8 +578,9 @@ class Consumer:
         if type(count) is not int or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
         tps = partitions or tuple(self._open_fetcher().state.partitions)
-        async for record in read_backwards(self._cluster, self.settings, tps, count):
-            yield record
+        records: AsyncIterator[AnyRecord] = read_backwards(self._cluster, self.settings, tps, count)
+        async for record in records:
+            yield record if self._deserializer is None else self._deserializer.one(record)
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         """Commit offsets. If the commit fails for one partition, the others are still committed.
@@ -550,13 +619,13 @@ class Consumer:
 
     async def run(
         self,
-        handler: Handler,
+        handler: Handler[K, V],
         *,
         concurrency: int = 64,
         ordering: str = "key",
         retry: Retry | None = None,
         dead_letter_topic: str | None = None,
-        shutdown_timeout_ms: int = 5_000,
+        shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
     ) -> None:
@@ -592,7 +661,7 @@ class Consumer:
         """Subclass hook: select the records that may be returned to the application."""
         return found
 
-    def _batch(self, found: _Records) -> ConsumerBatch:
+    def _batch(self, found: _Records) -> ConsumerBatch[K, V]:
         return ConsumerBatch([record for records in found.values() for record in records])
 
     # -- how records are got ------------------------------------------------------------------------------
@@ -656,6 +725,8 @@ class Consumer:
                 self._yield_at = stopwatch() + _YIELD_INTERVAL
             fetcher = self._open_fetcher()
             self._raise_pending_error()
+            if self._undecodable and (failed := self._current_undecodable()) and not failed.state.paused:
+                raise failed.error.with_traceback(None)
             state = fetcher.state.next_ready()
             if state is None:
                 if fetcher.resolver.unplaced():
@@ -699,6 +770,13 @@ class Consumer:
             return None
         if state.generation != generation or state.paused:
             return None
+        if self._deserializer is not None and not self._keeps_bytes:
+            records, failure = self._deserializer.until_error(records[:])
+            if failure is not None:  # its batch stays buffered, so that skipping it needs no fetch
+                self._undecodable = _Undecodable(state, generation, failure)
+                size, next_offset = 0, failure.record.offset
+                while (header := parse_header(data, size)).next_offset <= next_offset:
+                    size += header.size
         if fetcher.state.take(state, size):
             fetcher.pump()
         if not records:
@@ -708,6 +786,13 @@ class Consumer:
             return None
         state.empty = range(records[-1].offset + 1, next_offset)
         return Chunk(state, records, next_offset)
+
+    def _current_undecodable(self) -> _Undecodable | None:
+        """Return the deserialization failure that the application has reached, if any."""
+        failed = self._undecodable
+        if failed is None or failed.generation != failed.state.generation:
+            return None
+        return failed if failed.state.position == failed.error.record.offset else None
 
     def _raise_pending_error(self) -> None:
         """Subclass hook: raise any error that must be reported before more records are returned."""
@@ -723,10 +808,12 @@ class Consumer:
         return self._fetcher
 
     def _state(self, partition: TopicPartition) -> PartitionState:
-        state = self._open_fetcher().state.partitions.get(partition)
-        if state is None:
-            raise UsageError(f"{TopicPartition(*partition)} is not assigned to this consumer")
-        return state
+        try:
+            return self._open_fetcher().state.partitions[partition]
+        except (KeyError, TypeError):
+            if not isinstance(partition, tuple) or not is_partition(partition):
+                raise wrong_type("partition", "TopicPartition", partition) from None
+            raise UsageError(f"{TopicPartition(*partition)} is not assigned to this consumer") from None
 
     def _states(self, partitions: Sequence[TopicPartition]) -> list[PartitionState]:
         if not partitions:

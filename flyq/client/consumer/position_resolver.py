@@ -32,6 +32,8 @@ class PositionResolver:
         self.pinned = False
         """A group gives partitions of one topic id, and takes them back when the topic is gone: a topic that was made
         again is another one."""
+        self.drops_deleted = False
+        """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
         self.resumes_at_log_start = False
         """Whether an offset below the log start moves there, regardless of the policy."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
@@ -125,6 +127,11 @@ class PositionResolver:
     def _follow(self) -> None:
         """Take over what the metadata says of the topics: which are made again or gone."""
         cache = self._cluster.cache
+        if self.drops_deleted:
+            kept = [(tp, state.topic_id) for tp, state in self.state.partitions.items() if self._exists(state)]
+            if len(kept) < len(self.state.partitions):
+                self.state.assign(kept, None)
+                self._work.set()  # `_grow` adds a recreated topic
         for state in self.state.partitions.values():
             view = cache.topics.get(state.tp.topic)
             if view is None:
@@ -143,6 +150,12 @@ class PositionResolver:
                     )
                 else:
                     self.reset(state, Reset(AT_EARLIEST), f"{state.tp}: the topic was deleted and recreated")
+
+    def _exists(self, state: PartitionState) -> bool:
+        view = self._cluster.cache.topics.get(state.tp.topic)
+        if view is None:  # after any other error the position must be kept
+            return not isinstance(self._cluster.cache.errors.get(state.tp.topic), UnknownTopic)
+        return view.topic_id == state.topic_id
 
     def _grow(self) -> None:
         """Partitions that a topic got later are read from their start: nothing in them was missed yet."""

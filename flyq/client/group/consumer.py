@@ -8,12 +8,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
+from datetime import timedelta
 from types import TracebackType
 from typing import Any
 
+from flyq.client.arguments import checked, to_ms, topic_names
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.cursor import Cursor
+from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
@@ -29,19 +32,21 @@ from flyq.client.group.offsets import (
 )
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
-from flyq.client.records import ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
+from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
+from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.model.errors import UsageError
+from flyq.model.errors import UndecodableRecord, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.records.type_variables import K, V
 
 _LOOK_AGAIN = 0.05
 """Seconds until a partition that may not be handed out now is looked at again, if nothing is heard of it before."""
 
-_Records = dict[TopicPartition, list[ConsumerRecord]]
+_Records = dict[TopicPartition, list[AnyRecord]]
 
 
-class GroupConsumer(Consumer):
+class GroupConsumer(Consumer[K, V]):
     """A consumer that commits its offsets to a group. Create one with `client.consumer(..., group_id=...)`.
 
     Given topics, it joins the group and shares their partitions with the other members. Given partitions, it reads them
@@ -58,8 +63,10 @@ class GroupConsumer(Consumer):
         group: GroupSettings,
         heartbeats: Heartbeats,
         listener: Any = None,
+        deserializer: RecordDeserializer | None = None,
+        discovery: TopicDiscovery | None = None,
     ) -> None:
-        super().__init__(cluster, settings, topics, partitions)
+        super().__init__(cluster, settings, topics, partitions, deserializer, discovery)
         self.group = group
         self.stores_start_offsets = True
         """Set to False before `start`, with `enable_auto_commit=False`, to read without changing a group's offsets."""
@@ -71,7 +78,7 @@ class GroupConsumer(Consumer):
 
     # -- life ---------------------------------------------------------------------------------------------
 
-    async def __aenter__(self) -> GroupConsumer:
+    async def __aenter__(self) -> GroupConsumer[K, V]:
         await self.start()
         return self
 
@@ -102,10 +109,14 @@ class GroupConsumer(Consumer):
         )
         self._in_group.stores_start &= self.stores_start_offsets
         try:
-            if self._topics:
+            if self._discovery is not None:
+                await self._in_group.join(await self._discovery.initial_topics())
+            elif self._topics:
                 await self._in_group.join(self._topics)
             elif self._partitions:
                 await self._assign(self._partitions)
+            if self._discovery is not None and not self._closed:
+                self._discovery.start(self._in_group.discovered)
         except BaseException:
             await self.aclose()
             raise
@@ -126,6 +137,7 @@ class GroupConsumer(Consumer):
             await self._runner.stop(deadline)
         session, fetcher = self._in_group, self._fetcher
         self._closed = True
+        self._stop_discovery()
         if session is not None:
             session.assignments.due()  # where partitions began, while their positions are known
         if fetcher is not None:
@@ -137,20 +149,23 @@ class GroupConsumer(Consumer):
 
     # -- assignment and positions -------------------------------------------------------------------------
 
-    async def subscribe(self, *topics: str) -> None:
-        """Replace the member's subscription.
+    async def subscribe(self, *topics: str | Iterable[str]) -> None:
+        """Replace the member's subscription. This ends `pattern` and `wait_for_topics`.
 
         Args:
-            *topics: The topic names.
+            *topics: Topic names, or a list of them.
 
         Raises:
             UnknownTopic: A topic does not exist.
             UsageError: The consumer was created without topics, so it is not a group member.
         """
         self._open_fetcher()
-        await self._session.subscribe(topics)
-        self._topics = topics
+        names = topic_names(topics)
+        await self._session.subscribe(names)
+        self._stop_discovery()
+        self._topics = names
 
+    @checked
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
         """Replace the manual assignment.
 
@@ -213,6 +228,7 @@ class GroupConsumer(Consumer):
 
     # -- offsets ------------------------------------------------------------------------------------------
 
+    @checked
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         self._cluster.check_loop()
         session = self._session
@@ -241,6 +257,7 @@ class GroupConsumer(Consumer):
             raise error
         refuse_lost(lost)
 
+    @checked
     async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:
         wanted = await self._topic_ids(partitions or self.assignment)
         keys = {tp: (topic_id, tp.partition) for tp, topic_id in wanted.items()}
@@ -253,15 +270,16 @@ class GroupConsumer(Consumer):
 
     # -- records ------------------------------------------------------------------------------------------
 
+    @checked
     async def run(
         self,
-        handler: Handler,
+        handler: Handler[K, V],
         *,
         concurrency: int = 64,
         ordering: str = "key",
         retry: Retry | None = None,
         dead_letter_topic: str | None = None,
-        shutdown_timeout_ms: int = 5_000,
+        shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
     ) -> None:
@@ -273,17 +291,28 @@ class GroupConsumer(Consumer):
             ordering,
             retry or Retry(),
             dead_letter_topic,
-            shutdown_timeout_ms / 1000,
+            to_ms(shutdown_timeout_ms) / 1000,
             handle_sigterm,
             executor,
+            self._deserializer,
         )
         self._session.finish()
         self._runner = Runner(self._cluster, self._session, self._poll, handler, settings)
+        if dead_letter_topic is not None and self._discovery is not None and self._discovery.pattern is not None:
+            self._discovery.excluded.add(dead_letter_topic)
+        self._keep_bytes(True)
         try:
             await self._runner.run()
         finally:
             self._runner = None
+            self._keep_bytes(False)
             self._read_again()
+
+    def _keep_bytes(self, keep: bool) -> None:
+        """`run` needs bytes for key order and dead letters. Records held in the other form are read again."""
+        self._keeps_bytes, self._undecodable = keep, None
+        if self._deserializer and self._fetcher and self._chunk and self._is_partly_consumed(self._chunk.state):
+            self._fetcher.state.read_again(self._chunk.state)
 
     def _read_again(self) -> None:
         """What the handlers have not finished is not passed over by who asks for records next."""
@@ -295,13 +324,20 @@ class GroupConsumer(Consumer):
                 self._fetcher.state.move(state, done.offset)
         self._fetcher.changed()
 
-    async def _poll(self, limit: int) -> dict[AssignedPartition, list[ConsumerRecord]]:
+    async def _poll(self, limit: int) -> dict[AssignedPartition, list[AnyRecord]]:
         """For `run`: records that are nobody's yet."""
         found = PollBuffer()
         await self._gather(found, limit, None, only_first=True)
+        if self._discovery is not None:
+            # The dead-letter topic stays assigned until the coordinator has applied the new subscription.
+            for state, position in list(found.starts()):
+                if state.tp.topic in self._discovery.excluded:
+                    self._open_fetcher().state.move(state, position)
+                    state.paused = True
+                    found.drop(state.tp)
         return self._still_assigned(found.records)
 
-    def __aiter__(self) -> AsyncIterator[ConsumerRecord]:
+    def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over records until closed. Each record counts as processed when the next is requested."""
         return self._iterate()
 
@@ -350,10 +386,10 @@ class GroupConsumer(Consumer):
             kept[owned.tp] = records
         return kept
 
-    def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[ConsumerRecord]]:
+    def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
         """What may be handed out at this moment (O3): a call may have waited since it took them. The others are read
         again, should their partitions stay here."""
-        kept: dict[AssignedPartition, list[ConsumerRecord]] = {}
+        kept: dict[AssignedPartition, list[AnyRecord]] = {}
         for tp, records in found.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is None or owned.state is None:
@@ -365,7 +401,7 @@ class GroupConsumer(Consumer):
                 self._fetcher.changed()
         return kept
 
-    def _batch(self, found: _Records) -> ConsumerBatch:
+    def _batch(self, found: _Records) -> ConsumerBatch[K, V]:
         offsets: Offsets = {
             tp: OffsetAndMetadata(records[-1].offset + 1, "", records[-1].leader_epoch) for tp, records in found.items()
         }
@@ -380,12 +416,18 @@ class GroupConsumer(Consumer):
             membership.is_waiting()
         try:
             while True:
-                chunk = await super()._next_chunk(deadline)
-                if chunk is None:
-                    return None
-                owned = session.assignments.of(chunk.state)
-                if owned is not None and session.may_hand_out(owned):
-                    return chunk
+                try:
+                    chunk = await super()._next_chunk(deadline)
+                except UndecodableRecord as error:  # it waits like a record: the listener may still seek past it
+                    owned = session.assignments.by_tp.get(TopicPartition(error.record.topic, error.record.partition))
+                    if owned is not None and session.may_hand_out(owned):
+                        raise
+                else:
+                    if chunk is None:
+                        return None
+                    owned = session.assignments.of(chunk.state)
+                    if owned is not None and session.may_hand_out(owned):
+                        return chunk
                 if deadline is not None and deadline <= self._loop.time():
                     return None
                 await session.changed(_LOOK_AGAIN)

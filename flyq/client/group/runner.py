@@ -32,8 +32,9 @@ from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
 from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
+from flyq.client.serialization import RecordDeserializer
 from flyq.host.clock import boot_time
-from flyq.model.errors import ClientClosed, HandlerFailed, UsageError
+from flyq.model.errors import ClientClosed, HandlerFailed, UndecodableRecord, UsageError
 
 _LOOK_AGAIN = 0.05
 _COMMIT_SECONDS = 3.0
@@ -55,6 +56,7 @@ class RunSettings(NamedTuple):
     shutdown_seconds: float
     handle_sigterm: bool
     executor: Executor | None = None
+    deserializer: RecordDeserializer | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -97,23 +99,21 @@ class Runner:
         cluster: Cluster,
         session: GroupSession,
         poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
-        handler: Handler,
+        handler: Handler[Any, Any],
         settings: RunSettings,
     ) -> None:
         if settings.ordering not in ("key", "partition"):
             raise UsageError(f"ordering must be 'key' or 'partition', not {settings.ordering!r}")
         if type(settings.concurrency) is not int or settings.concurrency < 1:
             raise UsageError(f"concurrency must be a positive integer, not {settings.concurrency!r}")
-        if not isinstance(settings.retry, Retry):
-            raise UsageError(f"retry must be a flyq.Retry, not {settings.retry!r}")
         if settings.shutdown_seconds < 0:
             raise UsageError("shutdown_timeout_ms must be at least 0")
         if settings.executor is not None:
-            if not isinstance(settings.executor, Executor):
-                raise UsageError(f"executor must be a concurrent.futures.Executor, not {settings.executor!r}")
             if inspect.iscoroutinefunction(handler):
                 raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
             handler = partial(user_code.call_in, settings.executor, handler)
+        if settings.deserializer is not None:
+            handler = partial(settings.deserializer.call, handler)
         self._cluster = cluster
         self._session = session
         self._poll = poll
@@ -442,7 +442,8 @@ class Runner:
             except Exception as error:
                 if item.owned.gone or self._ending:
                     raise _Stopped from error  # the partition's next owner gets the record
-                if not self._settings.retry.may_follow(attempt, error):
+                undecodable = isinstance(error, UndecodableRecord) and error.record is item.record
+                if undecodable or not self._settings.retry.may_follow(attempt, error):
                     await self._dead_letters.send(item.record, attempt, error)
                     return
                 self._since.pop(item, None)

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.fetch_state import POLICY, Reset
@@ -22,8 +24,10 @@ from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 
 _ID_BYTES = 16
+_TOO_MANY_TOPICS = f"a group member can subscribe to at most {MAX_SUBSCRIBED_TOPICS} topics"
 _LISTENER_DELAY = 0.3
 """Seconds from the end of `start` to the first listener call, unless records are requested earlier. Listeners use the
 variable that `with ... as` binds, possibly from another thread."""
@@ -66,6 +70,7 @@ class GroupSession:
         self._alone = os.urandom(_ID_BYTES)
         self._alone_seq = 0
         self._closing = False
+        self._sends_heartbeats = False
         self.committer = Committer(cluster, group.group_id, self._stamp_alone, is_member=False)
         self._timer: asyncio.Task[None] | None = None
 
@@ -98,9 +103,9 @@ class GroupSession:
         self.rebalance.stores_start = self.stores_start
         self.rebalance.start_times = self._start_times
         self._fetcher.resolver.pinned = True
-        self._heartbeats.add(membership)
+        self._start_heartbeats()
         self.start_committing()
-        while not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
+        while views and not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
             await self.rebalance.changed(deadline - self._loop.time())
         if self.rebalance.refused is not None:
             raise self.rebalance.refused
@@ -114,6 +119,8 @@ class GroupSession:
 
     async def _prepare(self, topics: list[str]) -> dict[str, TopicView]:
         """Look up newly subscribed topics and fix the group's starting point in all their partitions."""
+        if len(set(topics)) > MAX_SUBSCRIBED_TOPICS:
+            raise UsageError(f"{_TOO_MANY_TOPICS}, not {len(set(topics))}")
         await self.refresh(topics)
         views = {name: await self._cluster.topic(name) for name in topics}
         await self._store_start(
@@ -147,6 +154,31 @@ class GroupSession:
         views = before | await self._prepare([name for name in topics if name not in before])
         self.rebalance.subscribed({name: views[name] for name in topics})
         self.membership.subscribe(self.rebalance.topics)
+        self._start_heartbeats()
+
+    def discovered(self, topics: Mapping[str, TopicView]) -> None:
+        """Subscribe to these topics. Those that are added start at their first record, unless they have an offset."""
+        assert self.rebalance is not None and self.membership is not None
+        before = self.rebalance.topics
+        names = sorted(topics, key=lambda name: name not in before)
+        if ignored := names[MAX_SUBSCRIBED_TOPICS:]:
+            message = f"{_TOO_MANY_TOPICS}; {len(ignored)} matching topics, such as {ignored[0]}, are not read"
+            self._cluster.events.emit("group_trouble", message, error="UsageError")
+        # Every partition of a topic that was subscribed without partitions counts as new.
+        views = {
+            name: before.get(name) or replace(topics[name], partitions=()) for name in names[:MAX_SUBSCRIBED_TOPICS]
+        }
+        if views and views != before:
+            self.rebalance.subscribed(views)
+            self.membership.subscribe(views)
+            self._start_heartbeats()
+
+    def _start_heartbeats(self) -> None:
+        """Join once there is a topic: coordinators do not accept an empty subscription."""
+        assert self.rebalance is not None and self.membership is not None
+        if self.rebalance.topics and not self._sends_heartbeats and not self._closing:
+            self._sends_heartbeats = True
+            self._heartbeats.add(self.membership)
 
     # -- without membership ----------------------------------------------------------------------------------
 
@@ -263,7 +295,7 @@ class GroupSession:
         if self._timer is not None:
             self._timer.cancel()
         try:
-            if self.rebalance is not None and self.membership is not None:
+            if self.rebalance is not None and self.membership is not None and self._sends_heartbeats:
                 await self.rebalance.finish(now + (deadline - now) * _COMMIT_SHARE)
                 self.membership.leave(static=self._group.instance is not None)
                 async with asyncio.timeout_at(deadline):
@@ -278,5 +310,5 @@ class GroupSession:
             )  # fmt: skip
         finally:
             self.committer.stop()
-            if self.membership is not None:
+            if self.membership is not None and self._sends_heartbeats:
                 self._heartbeats.drop(self.membership)

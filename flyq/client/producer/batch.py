@@ -11,6 +11,7 @@ from operator import sub
 
 import msgspec
 
+from flyq.client.arguments import wrong_type
 from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.producer.columns import NULL, encode_columns
@@ -281,6 +282,8 @@ class Delivery(msgspec.Struct, gc=False):
         Args:
             callback: Called with this delivery in the event loop. Exceptions from a deferred call are logged.
         """
+        if not callable(callback):
+            raise wrong_type("callback", "a function", callback)
         if self._batch.done:
             callback(self)
         else:

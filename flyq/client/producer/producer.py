@@ -1,6 +1,7 @@
 """The producer API. Records are batched by an `Accumulator` and sent to partition leaders by a `Sender`.
 
 Sending and response handling run in callbacks: there is no task per record, batch or request.
+Keys and values are always bytes here; `SerializingProducer` provides the other types.
 """
 
 from __future__ import annotations
@@ -8,10 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic
 
+from flyq.client.arguments import check_destination, check_records, checked, to_ms, wrong_type
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.event_loop import CooperativeYield, LoopOwner, check_loop
 from flyq.client.partitioner import PARTITIONERS, KeyHash, StickyKeyHash
@@ -40,6 +42,7 @@ from flyq.model.errors import (
 from flyq.records.builder import check_timestamp
 from flyq.records.compression import codec_number
 from flyq.records.message import HeadersLike, Message
+from flyq.records.type_variables import K, V
 
 if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
@@ -57,7 +60,7 @@ _REFUSALS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
 
 
-class Producer:
+class Producer(Generic[K, V]):
     """Writes records to topics. Create one with `client.producer()` and use it as a context manager.
 
     A producer may be shared by concurrent callers. Records of a partition are written in call order.
@@ -98,7 +101,7 @@ class Producer:
             self._appender = _records.Appender(self._machine, self._topics, self._open_batch)
             self._send_appender = _records.Appender(self._machine, self._topics, self._open_batch)
 
-    async def __aenter__(self) -> Producer:
+    async def __aenter__(self) -> Producer[K, V]:
         return self
 
     async def __aexit__(
@@ -111,9 +114,9 @@ class Producer:
     def send_nowait(
         self,
         topic: str,
-        value: bytes | None = None,
+        value: V | None = None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -148,16 +151,19 @@ class Producer:
             if delivery is not None:
                 return delivery
         timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
-        queues = self._topics.get(topic)
+        try:
+            queues = self._topics.get(topic)
+        except TypeError:
+            queues = None
         if queues is None:
             return self._hold(topic, Message(value, key, headers, timestamp), partition)
         machine = self._machine
         if key is None and partition is None and headers is None:
-            quick = machine.append_value(queues, value, timestamp)
+            quick = machine.append_value(queues, value, timestamp)  # type: ignore[arg-type]
             if quick is not None:
                 return Delivery(quick, len(quick.values) - 1)
         try:
-            batch = machine.append(queues, key, value, headers, timestamp, partition, self._time())
+            batch = machine.append(queues, key, value, headers, timestamp, partition, self._time())  # type: ignore[arg-type]
         except _REFUSALS:
             self._sender.topics.recheck(topic)
             raise
@@ -171,8 +177,9 @@ class Producer:
             self._sender.arm(self._machine.wake_at)
         return batch
 
-    def _hold(self, topic: str, message: Message, partition: int | None) -> Delivery:
+    def _hold(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
         """Take a record whose topic must be looked up first."""
+        check_destination(topic, partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
         queues = self._sender.topics.cached(topic)
@@ -189,8 +196,8 @@ class Producer:
     def _send_or_defer(
         self,
         topic: str,
-        value: bytes | None,
-        key: bytes | None,
+        value: Any,
+        key: Any,
         encoded: bytes,
         size: int,
         partition: int | None,
@@ -224,9 +231,9 @@ class Producer:
     async def send(
         self,
         topic: str,
-        value: bytes | None = None,
+        value: V | None = None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -260,8 +267,8 @@ class Producer:
     async def _send(
         self,
         topic: str,
-        value: bytes | None,
-        key: bytes | None,
+        value: Any,
+        key: Any,
         headers: HeadersLike | None,
         partition: int | None,
         timestamp: int | datetime | None,
@@ -309,9 +316,9 @@ class Producer:
     async def send_and_wait(
         self,
         topic: str,
-        value: bytes | None = None,
+        value: V | None = None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
@@ -335,7 +342,7 @@ class Producer:
             FlyqError: The broker rejected the record, or `send` failed.
         """
         if self._waiting:
-            await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+            await self.room(size_of(key, value, headers) + EMPTY_SIZE)  # type: ignore[arg-type]
         rechecked = False
         while True:
             try:
@@ -344,7 +351,7 @@ class Producer:
                 )
                 break
             except BufferFull:
-                await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+                await self.room(size_of(key, value, headers) + EMPTY_SIZE)  # type: ignore[arg-type]
             except _REFUSALS:
                 if rechecked:
                     raise
@@ -363,11 +370,7 @@ class Producer:
         self,
         topic: str,
         records: Sequence[
-            bytes
-            | tuple[bytes | None, bytes | None]
-            | tuple[bytes | None, bytes | None, HeadersLike | None]
-            | Message
-            | None
+            V | tuple[K | None, V | None] | tuple[K | None, V | None, HeadersLike | None] | Message[K, V] | None
         ],
         *,
         partition: int | None = None,
@@ -389,7 +392,9 @@ class Producer:
             ClientClosed: The producer is closed.
         """
         if not isinstance(records, (list, tuple)):
+            check_records(records)
             records = list(records)
+        check_destination(topic, partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
@@ -540,7 +545,10 @@ class Producer:
         if self._closing:
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
-        size = min(size, self._machine.buffer_memory)
+        try:
+            size = min(size, self._machine.buffer_memory)
+        except TypeError:
+            raise wrong_type("size", "int", size) from None
         if not self._waiting and self._machine.has_room(size):
             return
         self._sender.pump_if_due()
@@ -567,7 +575,8 @@ class Producer:
                 self._machine.buffered += size
                 future.set_result(None)
 
-    async def flush(self, timeout_ms: int | None = None) -> None:
+    @checked
+    async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
         """Wait until every record enqueued so far is acknowledged or has failed. Failures are not raised here.
 
         Args:
@@ -576,6 +585,7 @@ class Producer:
         Raises:
             DeliveryTimeout: The timeout expired. Delivery continues in the background.
         """
+        timeout_ms = to_ms(timeout_ms)
         if not self._has_ended:
             check_loop(self._loop)
         try:
@@ -593,7 +603,8 @@ class Producer:
                 f"flush timed out with {self._machine.buffered} bytes undelivered after {timeout_ms} ms"
             ) from None
 
-    async def aclose(self, timeout_ms: int | None = None) -> None:
+    @checked
+    async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
         """Flush and close the producer. Repeated calls wait for the same shutdown, and cancellation does not stop it.
 
         Calls waiting for buffer space, and records still unacknowledged at the timeout, fail with `ClientClosed`.
@@ -612,7 +623,7 @@ class Producer:
                 if not future.done():
                     future.set_exception(ClientClosed("the producer is closed"))
             self._waiting.clear()
-            limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else timeout_ms
+            limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else to_ms(timeout_ms)
             self._end = self._cluster.spawn(self._close(limit), "flyq-close-producer")
         await asyncio.wait([self._end])
 
@@ -676,6 +687,8 @@ def as_message(record: Any) -> Message:
         return Message(record)
     if isinstance(record, tuple) and len(record) in (2, 3):
         return Message(record[1], record[0], record[2] if len(record) == 3 else None)
+    if isinstance(record, InvalidRecord):  # its serializer failed
+        raise record
     raise InvalidRecord(
         "a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not "
         f"{type(record).__name__}"

@@ -1,0 +1,171 @@
+"""Checks the arguments of public calls against their annotations, and converts durations and times.
+
+The checks accept the substitutes that programs rely on: any number for an int, a pair for a `TopicPartition`, any
+iterable for a sequence, and None for a parameter whose default is empty. Per-record calls do not use `checked`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from enum import Enum
+from functools import cache, wraps
+from numbers import Real
+from types import UnionType
+from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+
+from flyq.model.errors import InvalidName, InvalidRecord, UsageError
+from flyq.model.ids import TopicPartition
+from flyq.records.builder import check_timestamp
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+
+_MILLISECOND = timedelta(milliseconds=1)
+_SUBSTITUTES: dict[Any, Any] = {
+    Any: object,
+    int: (int, Real),
+    float: (int, Real),
+    bool: (int, type(None)),
+    bytes: (bytes, bytearray, memoryview),
+}
+
+
+def to_ms(duration: T | timedelta) -> T | int:
+    """Convert a `timedelta` to milliseconds, rounding away from zero. Other values are returned unchanged."""
+    if not isinstance(duration, timedelta):
+        return duration
+    return duration // _MILLISECOND if duration.days < 0 else -(-duration // _MILLISECOND)
+
+
+def to_seconds(duration: T | timedelta) -> T | float:
+    """Convert a `timedelta` to seconds. Other values are returned unchanged."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def to_timestamp(name: str, time: T | datetime) -> T | int:
+    """Convert a `datetime` (local time if naive) to epoch milliseconds. Other values are returned unchanged."""
+    if not isinstance(time, datetime):
+        return time
+    try:
+        return check_timestamp(time)
+    except InvalidRecord:
+        raise UsageError(f"{name} must be a time from 1970 on, not {time!r}") from None
+
+
+def topic_names(topics: Iterable[str | Iterable[str]]) -> tuple[str, ...]:
+    """Flatten a `*topics` argument, whose items are names or lists of names."""
+    names = [name for item in topics for name in (item if _is_iterable(item) else [item])]
+    if not all(isinstance(name, str) for name in names):
+        raise UsageError("topics must be strings; pass partitions as partitions=[TopicPartition(...)]")
+    return cast("tuple[str, ...]", tuple(names))
+
+
+def wrong_type(name: str, expected: str, value: object) -> UsageError:
+    """Return the error for an argument. It shows only types, because the value may be a password."""
+    found = type(value).__name__
+    if isinstance(value, dict) and value:
+        found += f"[{_type_names(value)}, {_type_names(value.values())}]"
+    elif type(value) in (list, tuple, set) and value:
+        found += f"[{_type_names(value)}]"
+    return UsageError(f"{name} must be {expected}, not {found}")
+
+
+def check_records(records: object) -> None:
+    """Check the argument of `send_many`, without looking at each record."""
+    if not _is_iterable(records):
+        raise wrong_type("records", "a list of records", records)
+
+
+def check_destination(topic: object, partition: object) -> None:
+    """Check a producer's `topic` and `partition` arguments."""
+    if not isinstance(topic, str):
+        raise InvalidName(f"a topic name must be str, not {type(topic).__name__}")
+    if partition is not None and not isinstance(partition, int | Real):
+        raise wrong_type("partition", "int | None", partition)
+
+
+def check_listener(listener: object) -> None:
+    """Check that a rebalance listener has at least one of the callbacks."""
+    callbacks = ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost")
+    if listener is not None and not any(hasattr(listener, name) for name in callbacks):
+        raise wrong_type("listener", "a RebalanceListener", listener)
+
+
+def _type_names(values: Any) -> str:
+    return " | ".join(sorted({type(value).__name__ for value in values}))
+
+
+def _is_iterable(value: object) -> bool:
+    return isinstance(value, Iterable) and not isinstance(value, str | bytes)
+
+
+def is_partition(value: object) -> bool:
+    """Whether the value is a `TopicPartition` or an equivalent pair."""
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        return False
+    return isinstance(value[0], str) and isinstance(value[1], _SUBSTITUTES[int])
+
+
+def _predicate(hint: Any) -> Callable[[Any], bool]:
+    origin, arguments = get_origin(hint) or hint, get_args(hint)
+    if origin in (Union, UnionType):
+        options = [_predicate(argument) for argument in arguments]
+        return lambda value: any(option(value) for option in options)
+    if origin is Mapping:
+        key, item = map(_predicate, arguments)
+        return lambda value: hasattr(value, "items") and all(key(k) and item(v) for k, v in value.items())
+    if origin in (Iterable, Collection, Sequence):
+        item = _predicate(arguments[0])  # an iterator's items are not checked, which would consume them
+        return lambda value: _is_iterable(value) and (not isinstance(value, Collection) or all(map(item, value)))
+    if origin is TopicPartition:
+        return is_partition
+    if origin is Literal:
+        types = tuple(map(type, arguments))
+    elif isinstance(origin, type) and issubclass(origin, Enum):
+        types = (origin, *{type(member.value) for member in origin})
+    else:
+        types = _SUBSTITUTES.get(origin, origin)
+    return lambda value: isinstance(value, types)
+
+
+def _checker(function: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[str, Any]], None]:
+    parameters, hints = inspect.signature(function).parameters, get_type_hints(function)
+    # `topic_names` checks `*topics`.
+    accepts = {
+        name: _predicate(hints[name])
+        for name, p in parameters.items()
+        if name in hints and (name, p.kind) != ("topics", p.VAR_POSITIONAL)
+    }
+    positional = [name for name, p in parameters.items() if p.kind is p.POSITIONAL_OR_KEYWORD]
+    rest = [name for name, p in parameters.items() if p.kind is p.VAR_POSITIONAL]
+
+    def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        for name, value in (*zip(positional + rest * len(args), args, strict=False), *kwargs.items()):
+            if name in accepts and not accepts[name](value) and (value is not None or parameters[name].default):
+                raise wrong_type(name, parameters[name].annotation, value)
+
+    return check
+
+
+def checked(function: F) -> F:
+    """Make a function raise `UsageError`, naming the parameter, for an argument of the wrong type."""
+    checker = cache(lambda: _checker(function))  # evaluating annotations would slow down imports
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        checker()(args, kwargs)
+        return function(*args, **kwargs)
+
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        return await call(*args, **kwargs)
+
+    return cast(F, wraps(function)(call_async if inspect.iscoroutinefunction(function) else call))
+
+
+def checked_methods(cls: type[T]) -> type[T]:
+    """Apply `checked` to every public method."""
+    for name, member in list(vars(cls).items()):
+        if inspect.isfunction(member) and not name.startswith("_"):
+            setattr(cls, name, checked(member))
+    return cls

@@ -1,0 +1,112 @@
+"""Finds the topics of a consumer that has a `pattern` or waits for its topics, by polling metadata."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Sequence
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.events import log
+from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopic, UnknownTopicId, UsageError
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, MetadataRequest, MetadataResponse
+from flyq.model.names import check_topic_name, is_internal
+from flyq.protocol import apis
+
+_PARTITIONS_PER_SECOND = 500
+"""Larger clusters are polled proportionally less often than once a second."""
+
+
+class TopicDiscovery:
+    """Tracks the existing topics among `names`, or the readable topics that match `pattern`."""
+
+    def __init__(self, cluster: Cluster, names: Sequence[str], pattern: str | re.Pattern[str] | None) -> None:
+        try:
+            self.pattern = None if pattern is None else re.compile(pattern)
+            if self.pattern is not None:
+                self.pattern.match("")  # fails for a bytes pattern
+        except (re.error, TypeError) as error:
+            raise UsageError(f"pattern {pattern!r} is not a valid regular expression: {error}") from None
+        self.excluded: set[str] = set()
+        self._cluster = cluster
+        self._names = [check_topic_name(name) for name in names]
+        self._found: dict[str, TopicView] = {}
+        self._denied_until: dict[str, float] = {}
+        self._max_age = cluster.settings.metadata_max_age_ms / 1000
+        self._interval = 1.0
+        self._task: asyncio.Task[None] | None = None
+
+    async def initial_topics(self) -> tuple[str, ...]:
+        """Return the topics that can be read now. Raises if a named topic has an error other than being unknown."""
+        await self._cluster.retrying(self._refresh)
+        for name in self._names:
+            if name not in self._found:
+                error = self._cluster.cache.errors.get(name)
+                if error is not None and not error.retriable and not isinstance(error, UnknownTopic):
+                    raise error
+                log.warning("waiting for topic %s to be created", name)
+        if self.pattern is not None and not self._found:
+            log.warning("waiting for a topic whose whole name matches %s", self.pattern.pattern)
+        return tuple(self._found)
+
+    def start(self, on_change: Callable[[dict[str, TopicView]], None]) -> None:
+        """Report the topics whenever they change."""
+        self._task = self._cluster.spawn(self._poll(on_change), "flyq-topic-discovery")
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _poll(self, on_change: Callable[[dict[str, TopicView]], None]) -> None:
+        while True:
+            await asyncio.sleep(min(self._interval, self._max_age))
+            before = self._found
+            try:
+                await self._refresh()
+            except FlyqError as error:
+                self._cluster.events.emit("metadata_failed", error.message, quiet=error.retriable)
+            if self._found != before:
+                on_change(self._found)
+
+    async def _refresh(self) -> None:
+        # A listing may come from a stale broker. Only the cache, which never goes back, can remove a topic.
+        names = {*self._names, *self._found, *await self._matches()} - self.excluded
+        await self._cluster.refresh(names)
+        cached = self._cluster.cache.topics
+        views = {name: cached[name] for name in sorted(names) if name in cached}
+        self._found = {
+            name: view
+            for name, view in views.items()
+            if self.pattern is None or name in self._found or await self._is_readable(view)
+        }
+
+    async def _matches(self) -> list[str]:
+        if self.pattern is None:
+            return []
+        names: list[str] = []
+        after, partitions = "", 0
+        while True:
+            page = await self._cluster.ask_any(apis.METADATA, MetadataRequest(after=after), MetadataResponse)
+            names += [topic.name for topic in page.topics]
+            partitions += sum(len(topic.partitions) for topic in page.topics)
+            if not (after := page.next_page):
+                break
+        self._interval = max(1.0, partitions / _PARTITIONS_PER_SECOND)
+        return [name for name in names if not is_internal(name) and self.pattern.fullmatch(name)]
+
+    async def _is_readable(self, topic: TopicView) -> bool:
+        """Try a fetch, since listings include topics that may only be written. Any broker checks the ACLs."""
+        now = asyncio.get_running_loop().time()
+        if now < self._denied_until.get(topic.name, now):
+            return False
+        request = FetchRequest([FetchPartition(topic.topic_id, 0, max_bytes=1)], max_wait_ms=0)
+        try:
+            code = (await self._cluster.ask_any(apis.FETCH, request, FetchResponse)).partitions[0].error
+        except NotAuthorized:
+            code = NotAuthorized.code
+        if code == NotAuthorized.code:
+            if topic.name not in self._denied_until:
+                log.warning("topic %s matches the pattern, but this client is not authorized to read it", topic.name)
+            self._denied_until[topic.name] = now + self._max_age
+        return code not in (NotAuthorized.code, UnknownTopicId.code)

@@ -1,0 +1,125 @@
+"""Applies an application's serializers and deserializers. None bypasses them, so a tombstone stays a tombstone."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from typing import Any, TypeAlias, TypeVar
+
+from flyq.client.arguments import check_records
+from flyq.client.records import AnyRecord, ConsumerRecord
+from flyq.codecs import Codec
+from flyq.model.errors import InvalidRecord, UndecodableRecord, UsageError
+from flyq.records.message import Message
+
+T = TypeVar("T")
+Serializer: TypeAlias = Codec[T] | Callable[[T], bytes]
+Deserializer: TypeAlias = Codec[T] | Callable[[bytes], T]
+
+_MAX_CAUSE = 500  # an exception may quote the whole value
+
+
+def _function(name: str, given: Any, method: str) -> Callable[[Any], Any] | None:
+    function: Callable[[Any], Any] | None = getattr(given, method) if isinstance(given, Codec) else given
+    if inspect.iscoroutinefunction(function):
+        raise UsageError(f"{name} must be a plain function, not a coroutine function")
+    if inspect.isfunction(given) and given.__module__ == Codec.__module__ and "." not in given.__qualname__:
+        raise UsageError(f"{name} must be a codec; write codecs.{given.__name__}() with parentheses")
+    return function
+
+
+def _cause(error: Exception) -> str:
+    return f"{type(error).__name__}: {error}"[:_MAX_CAUSE]
+
+
+def _serializer(name: str, given: Serializer[Any] | None) -> Callable[[Any], Any]:
+    function = _function(name, given, "encode")
+
+    def serialize(value: Any) -> Any:
+        if value is None or function is None:
+            return value
+        try:
+            data = function(value)
+        except Exception as error:
+            raise InvalidRecord(f"{name} failed: {_cause(error)}") from error
+        if type(data) is bytes:
+            return data
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise InvalidRecord(f"{name} must return bytes, not {type(data).__name__}")
+        return bytes(data)
+
+    return serialize
+
+
+class RecordSerializer:
+    """`key` and `value` return bytes or None, or raise `InvalidRecord`."""
+
+    def __init__(self, key: Serializer[Any] | None, value: Serializer[Any] | None) -> None:
+        self.key = _serializer("key_serializer", key)
+        self.value = _serializer("value_serializer", value)
+        self._has_typed_values = value is not None
+
+    def many(self, records: Iterable[Any]) -> list[Any]:
+        """Serialize the argument of `send_many`. A record that fails is replaced by its error."""
+        check_records(records)
+        return [self._one(record) for record in records]
+
+    def _one(self, record: Any) -> Any:
+        try:
+            if isinstance(record, Message):
+                return Message(self.value(record.value), self.key(record.key), record.headers, record.timestamp)
+            # A named tuple can be a typed value.
+            is_tuple = type(record) is tuple if self._has_typed_values else isinstance(record, tuple)
+            if is_tuple and len(record) in (2, 3):
+                return (self.key(record[0]), self.value(record[1]), *record[2:])
+            return self.value(record)
+        except InvalidRecord as error:
+            return error
+
+
+class RecordDeserializer:
+    """Creates typed copies of records."""
+
+    def __init__(self, key: Deserializer[Any] | None, value: Deserializer[Any] | None) -> None:
+        self._key = _function("key_deserializer", key, "decode")
+        self._value = _function("value_deserializer", value, "decode")
+
+    @classmethod
+    def of(cls, key: Deserializer[Any] | None, value: Deserializer[Any] | None) -> RecordDeserializer | None:
+        """Return None if both keys and values stay bytes."""
+        return None if key is None and value is None else cls(key, value)
+
+    def one(self, raw: ConsumerRecord) -> AnyRecord:
+        """Return the typed record. Raises `UndecodableRecord`."""
+        field, key, value = "key", raw.key, raw.value
+        try:
+            if key is not None and self._key is not None:
+                key = self._key(key)
+            field = "value"
+            if value is not None and self._value is not None:
+                value = self._value(value)
+        except Exception as cause:
+            error = UndecodableRecord(
+                f"cannot decode the {field} at topic {raw.topic}, partition {raw.partition}, offset {raw.offset}: "
+                + _cause(cause),
+                {"topic": raw.topic, "partition": raw.partition, "offset": raw.offset, "field": field},
+            )
+            error.record = raw
+            raise error from cause
+        return ConsumerRecord(
+            raw.topic, raw.partition, raw.offset, raw.timestamp, key, value, raw.headers, raw.leader_epoch
+        )
+
+    def until_error(self, records: Iterable[ConsumerRecord]) -> tuple[list[AnyRecord], UndecodableRecord | None]:
+        """Return the typed records before the first failure, and that failure."""
+        typed: list[AnyRecord] = []
+        try:
+            for record in records:
+                typed.append(self.one(record))  # noqa: PERF401
+        except UndecodableRecord as error:
+            return typed, error
+        return typed, None
+
+    def call(self, handler: Callable[[AnyRecord], T], raw: ConsumerRecord) -> T:
+        """Call a handler with a new typed record, so that a retry does not see an earlier attempt's changes."""
+        return handler(self.one(raw))

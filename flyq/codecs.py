@@ -1,0 +1,139 @@
+"""Codecs for keys and values. Pass one as a serializer or deserializer."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from dataclasses import dataclass, is_dataclass
+from typing import Any, Generic, TypeVar, get_args, overload
+
+import cbor2
+import msgspec
+
+from flyq.model.errors import UsageError
+
+__all__ = ["Codec", "cbor", "json", "text"]
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Codec(Generic[T]):
+    """A serializer and its deserializer.
+
+    Attributes:
+        encode: Converts an object to bytes.
+        decode: Converts bytes to an object, or raises an exception.
+    """
+
+    encode: Callable[[T], bytes]
+    decode: Callable[[bytes], T]
+
+
+def text(encoding: str = "utf-8") -> Codec[str]:
+    """Return a codec for strings.
+
+    Args:
+        encoding: The name of a text encoding.
+
+    Raises:
+        UsageError: The encoding is unknown.
+    """
+    try:
+        "".encode(encoding)
+    except (LookupError, TypeError):
+        raise UsageError(f"encoding must be the name of a text encoding, not {encoding!r}") from None
+    return Codec(lambda value: value.encode(encoding), lambda data: data.decode(encoding))
+
+
+@overload
+def json(model: type[T]) -> Codec[T]: ...
+@overload
+def json(model: object = ...) -> Codec[Any]: ...
+def json(model: Any = Any) -> Codec[Any]:
+    """Return a JSON codec. Decoding validates the data against `model`.
+
+    Args:
+        model: A dataclass, a `msgspec.Struct`, a pydantic model, or a type such as `list[int]`.
+
+    Raises:
+        UsageError: `model` is not a supported type.
+    """
+    if _uses_pydantic(model):
+        from pydantic import TypeAdapter
+
+        adapter = TypeAdapter(model)
+        return _codec(model, lambda v: adapter.dump_json(v, by_alias=True, round_trip=True), adapter.validate_json)
+    _check_model(model)
+    return _codec(model, msgspec.json.encode, msgspec.json.Decoder(model).decode)
+
+
+@overload
+def cbor(model: type[T]) -> Codec[T]: ...
+@overload
+def cbor(model: object = ...) -> Codec[Any]: ...
+def cbor(model: Any = Any) -> Codec[Any]:
+    """Return a CBOR codec. Decoding validates the data against `model`.
+
+    Args:
+        model: As for `json`.
+
+    Raises:
+        UsageError: `model` is not a supported type.
+    """
+    if model is Any:
+        return Codec(cbor2.dumps, _load_cbor)
+    if _uses_pydantic(model):
+        from pydantic import TypeAdapter
+        from pydantic_core import to_jsonable_python
+
+        adapter = TypeAdapter(model)
+        return _codec(
+            model,
+            lambda value: _dump_cbor(adapter.dump_python(value, by_alias=True, round_trip=True), to_jsonable_python),
+            lambda data: adapter.validate_python(_load_cbor(data), strict=False),
+        )
+    _check_model(model)
+    return _codec(model, _dump_cbor, lambda data: msgspec.convert(_load_cbor(data), model, builtin_types=(bytes,)))
+
+
+def _codec(model: Any, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]) -> Codec[Any]:
+    """Refuse to encode instances of other classes, which consumers could not decode."""
+    if not isinstance(model, type) or not (
+        is_dataclass(model) or issubclass(model, msgspec.Struct) or _uses_pydantic(model)
+    ):
+        return Codec(encode, decode)
+
+    def encode_instance(value: Any) -> bytes:
+        if not isinstance(value, model):
+            raise TypeError(f"expected {model.__name__}, not {type(value).__name__}")
+        return encode(value)
+
+    return Codec(encode_instance, decode)
+
+
+def _uses_pydantic(model: Any) -> bool:
+    if isinstance(model, type) and hasattr(model, "__pydantic_validator__"):
+        return True
+    return any(map(_uses_pydantic, get_args(model)))
+
+
+def _check_model(model: Any) -> None:
+    try:
+        info = msgspec.inspect.type_info(model)
+    except (TypeError, NameError) as error:
+        raise UsageError(f"model {model!r} is not supported: {error}") from None
+    if isinstance(info, msgspec.inspect.CustomType):
+        raise UsageError(f"model must be a dataclass, msgspec.Struct, pydantic model or built-in type, not {model!r}")
+
+
+def _dump_cbor(value: Any, convert: Callable[[Any], Any] | None = None) -> bytes:
+    return cbor2.dumps(msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=convert))
+
+
+def _load_cbor(data: bytes) -> Any:
+    stream = io.BytesIO(data)
+    value = cbor2.load(stream)
+    if stream.tell() != len(data):
+        raise ValueError("trailing bytes after the CBOR item")
+    return value
