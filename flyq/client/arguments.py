@@ -7,7 +7,7 @@ iterable for a sequence, and None for a parameter whose default is empty. Per-re
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
 from functools import cache, wraps
@@ -79,8 +79,8 @@ def check_records(records: object) -> None:
 
 
 def check_destination(topic: object, partition: object) -> None:
-    """Check a producer's `topic` and `partition` arguments."""
-    if not isinstance(topic, str):
+    """Check a producer's `topic` and `partition`. The topic lookup reports other invalid names through the delivery."""
+    if not isinstance(topic, Hashable):
         raise InvalidName(f"a topic name must be str, not {type(topic).__name__}")
     if partition is not None and not isinstance(partition, int | Real):
         raise wrong_type("partition", "int | None", partition)

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Protocol
 
 from flyq.client.api import Client as AsyncClient
-from flyq.client.arguments import check_destination, checked, to_ms
+from flyq.client.arguments import checked, to_ms
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.producer import Producer as AsyncProducer
@@ -228,8 +228,6 @@ class Producer(Generic[K, V]):
         partition: int | None,
         timestamp: int | datetime | None,
     ) -> Delivery:
-        if type(topic) is not str:
-            check_destination(topic, partition)
         size = record_size(key, value, None) + EMPTY_SIZE
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
         stamp = _wall_ms() if timestamp is None else check_timestamp(timestamp)

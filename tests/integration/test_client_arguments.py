@@ -68,7 +68,9 @@ async def test_wrong_types_in_the_asyncio_client(flyq_broker) -> None:
         for name, function, bound in wrong_calls(functions):
             with pytest.raises(flyq.FlyqError, match=rf"\b{name}\b"):
                 result = function(*bound.args, **bound.kwargs)
-                await (anext(result) if isinstance(result, AsyncIterator) else result)
+                result = await (anext(result) if isinstance(result, AsyncIterator) else result)
+                if isinstance(result, flyq.Delivery):
+                    await result
 
 
 def test_wrong_types_in_the_sync_client(flyq_broker) -> None:

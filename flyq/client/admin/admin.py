@@ -460,7 +460,10 @@ class Admin:
             UnknownTopic: A topic does not exist.
         """
         return await self._cluster.elect_leaders(
-            partitions, timeout_ms=to_ms(timeout_ms), validate_only=validate_only, raise_errors=raise_errors
+            map(TopicPartition._make, partitions),
+            timeout_ms=to_ms(timeout_ms),
+            validate_only=validate_only,
+            raise_errors=raise_errors,
         )
 
     async def plan_reassignments(

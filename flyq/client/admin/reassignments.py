@@ -96,11 +96,11 @@ class ReassignmentAdmin:
         return found
 
     async def _named(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, r.Assignment]:
-        found = await self._assignments({tp.topic for tp in partitions}, all_partitions=True)
-        for tp in partitions:
+        found = await self._assignments({topic for topic, _ in partitions}, all_partitions=True)
+        for tp in map(TopicPartition._make, partitions):
             if tp not in found:
                 raise UnknownPartition(f"topic {tp.topic} has no partition {tp.partition}")
-        return {tp: found[tp] for tp in partitions}
+        return {tp: found[tp] for tp in map(TopicPartition._make, partitions)}
 
     async def plan(
         self, topics: Iterable[str] | None, factor: int | None, drain: Collection[int]

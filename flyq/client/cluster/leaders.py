@@ -41,7 +41,7 @@ async def locate(
     """Partitions by their leader, and those without one."""
     found: dict[int, list[LeaderRef]] = {}
     errors: dict[TopicPartition, FlyqError] = {}
-    for tp in tps:
+    for tp in map(TopicPartition._make, tps):  # applications may pass plain pairs
         try:
             view = await cluster.topic(tp.topic)
         except FlyqError as error:

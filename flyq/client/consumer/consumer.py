@@ -577,7 +577,7 @@ class Consumer(Generic[K, V]):
         """
         if type(count) is not int or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
-        tps = partitions or tuple(self._open_fetcher().state.partitions)
+        tps = tuple(map(TopicPartition._make, partitions)) or tuple(self._open_fetcher().state.partitions)
         records: AsyncIterator[AnyRecord] = read_backwards(self._cluster, self.settings, tps, count)
         async for record in records:
             yield record if self._deserializer is None else self._deserializer.one(record)

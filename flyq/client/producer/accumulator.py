@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 
+from flyq.client.arguments import wrong_type
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import Partitioner
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
@@ -232,7 +233,9 @@ class Accumulator:
 
     def queue(self, topic: TopicQueues, partition: int) -> PartitionQueue:
         """Return the queue of a partition. Raises `UsageError` if there is no such partition."""
-        if type(partition) is not int or not 0 <= partition < topic.count:
+        if type(partition) is not int:
+            raise wrong_type("partition", "int | None", partition)
+        if not 0 <= partition < topic.count:
             raise UsageError(f"topic {topic.name} has partitions 0 to {topic.count - 1}, not {partition!r}")
         return topic.queues[partition]
 

@@ -179,7 +179,8 @@ class Producer(Generic[K, V]):
 
     def _hold(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
         """Take a record whose topic must be looked up first."""
-        check_destination(topic, partition)
+        if type(topic) is not str:
+            check_destination(topic, partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
         queues = self._sender.topics.cached(topic)
