@@ -242,9 +242,9 @@ async def test_a_commit_past_the_end_is_refused(broker: FakeBroker, groups: Fake
         await consumer.commit({PLACES[0]: 15})
         assert groups.offsets()[0] == 15
         for wrong in ("x", None, 1.5, True, -1, 2**62):
-            with pytest.raises(e.UsageError, match=r"offset must be a.* integer"):
+            with pytest.raises(e.UsageError, match=r"offset must be a.* integer|offsets must be .* OffsetAndMetadata"):
                 await consumer.commit({PLACES[0]: wrong})  # type: ignore[dict-item]
-        with pytest.raises(e.UsageError, match=r"retry must be a flyq\.Retry"):
+        with pytest.raises(e.UsageError, match=r"retry must be Retry \| None, not int"):
             await consumer.run(print, retry=3)  # type: ignore[arg-type]
 
 
