@@ -1,9 +1,12 @@
-"""Kafka-only ACLs, topic keys and assignments are stored only once every broker is upgraded."""
+"""Kafka-only ACLs, topic keys, assignments, moves and observers are stored only once every broker is upgraded."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
+from flyq import FlyqError, TopicPartition
 from flyq.host.ports import free_ports
 from flyq.kafka.tables import acls as a
 from flyq.kafka.tables import cluster as k
@@ -41,6 +44,11 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
             assert (await raw.call(t.CreateTopicsRequest([t.NewTopic("plain")]))).topics[0].error_code == 0
             assert (await raw.call(c.AlterConfigsRequest([c.ResourceValues(2, "plain")]))).responses[0].error_code == 0
             assert ["feature level 5; upgrade them first" in str(error) for error in await errors()] == [True] * 4
+            async with cluster.connect("admin", cluster.access.password, first) as client:
+                with pytest.raises(FlyqError, match="upgrade"):
+                    await client.admin.reassign_partitions({TopicPartition("old", 0): [1]})
+                with pytest.raises(FlyqError, match="upgrade"):
+                    await client.admin.add_broker(4)
             await upgrade(cluster, *others)
             await raw.call(a.CreateAclsRequest())  # waits until this broker knows of the last upgrade
             assert await errors() == [None] * 4

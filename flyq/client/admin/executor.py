@@ -46,7 +46,10 @@ class RequestExecutor:
         """
         connection = await self._controller()
         seconds = timeout_ms / 1000 + GRACE_SECONDS
-        return (await self.cluster.request(connection, api, request, response, timeout=seconds))[0]
+        try:
+            return (await self.cluster.request(connection, api, request, response, timeout=seconds))[0]
+        except UnknownApi:
+            raise UnknownApi(f"broker {connection.hello.broker_id} does not support {api.name}; upgrade it") from None
 
     async def _controller(self) -> Connection:
         self.cluster.check_open()

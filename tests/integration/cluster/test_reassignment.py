@@ -113,3 +113,24 @@ async def test_an_operator_throttles_cancels_and_rebalances(cluster: ProcessClus
     await stored_only_on(cluster, tp, {1, 2, 3})
     await shell(cluster, procedure("Choosing the brokers"))
     await stored_only_on(cluster, tp, {1, 3})
+
+
+async def test_a_compacted_partition_moves_with_its_offsets(cluster: ProcessCluster) -> None:
+    client, tp = await cluster.client(), TopicPartition("state", 0)
+    configs = {"cleanup.policy": "compact", "segment.bytes": "64KiB", "delete.retention.ms": 0}
+    await client.admin.create_topics({"state": {"num_partitions": 1, "replication_factor": 1, "configs": configs}})
+    await move(cluster, tp, [1])
+    records = [(b"k%d" % (n % 5), bytes(20_000)) for n in range(20)] + [(b"k0", None), (b"last", bytes(70_000))]
+    async with client.producer() as producer:
+        for key, value in records:
+            await producer.send_and_wait("state", value, key=key)
+        await client.admin.run_compaction(["state"], wait=True)
+        await move(cluster, tp, [2, 3])
+        assert (await producer.send_and_wait("state", b"v", key=b"moved")).offset == 22
+    await stored_only_on(cluster, tp, {2, 3})
+    offsets = []
+    async with client.consumer("state", auto_offset_reset="earliest") as consumer, asyncio.timeout(LONG_SECONDS):
+        while 22 not in offsets:
+            record = await consumer.getone()
+            offsets += [record.offset] if record.value is not None else []
+    assert offsets == [16, 17, 18, 19, 21, 22]
