@@ -26,6 +26,7 @@ from flyq.model.errors import (
     UnknownBroker,
     UsageError,
 )
+from flyq.testing.silent import SilentNotifier
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -217,6 +218,7 @@ class LocalCluster:
 
         async def answered() -> bool:
             client = self.connect("local-cluster", request_timeout_ms=_REQUEST_MS, connect_timeout_ms=_REQUEST_MS)
+            client.events = SilentNotifier()
             await client.start()
             self._admin = client
             return True

@@ -173,7 +173,6 @@ class FlyqCluster(Helpers):
             cluster = self.aio._cluster = LocalCluster(directory, kafka=True, environment=self._environment)
             try:
                 async with cluster:
-                    await cluster.disconnect()  # its client would log every failure that the test causes
                     await cluster.guard(self.aio._wait_until_rejoined())
                     self.bootstrap_servers, self.kafka_bootstrap_servers = cluster.bootstrap, cluster.kafka_bootstrap
                     yield

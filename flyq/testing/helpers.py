@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from flyq.client.admin.admin import Admin
@@ -15,6 +14,7 @@ from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.testing.loop_thread import LoopThread
+from flyq.testing.silent import SilentNotifier
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -26,11 +26,8 @@ _GRACE_SECONDS = 5.0
 _RECORDS_SHOWN = 5
 
 
-@dataclass
 class Pending(Exception):
-    """The awaited condition does not hold yet."""
-
-    observed: str
+    """The awaited condition does not hold yet. The message describes the current state."""
 
 
 class AsyncHelpers:
@@ -53,7 +50,7 @@ class AsyncHelpers:
         async with self._connect() as client:
             await client.admin.create_topics({name: {"num_partitions": partitions, "configs": configs or {}}})
 
-    async def send(self, topic: str, value: bytes | None, **options: Any) -> RecordMetadata:
+    async def send(self, /, topic: str, value: bytes | None, **options: Any) -> RecordMetadata:
         """Write one record and wait for the acknowledgement.
 
         Args:
@@ -114,7 +111,10 @@ class AsyncHelpers:
 
         Raises:
             TimeoutError: The group did not catch up. The message shows its state and the lagging partitions.
+            UsageError: A topic is not a string.
         """
+        if not all(isinstance(topic, str) for topic in topics):
+            raise UsageError(f"topics must be separate string arguments, not {topics!r}")
         await self._wait(f"group {group!r} to catch up", lambda c: _require_no_lag(c.admin, group, topics), timeout)
 
     @contextlib.asynccontextmanager
@@ -122,7 +122,9 @@ class AsyncHelpers:
         addresses = address or self._addresses()
         if not addresses:
             raise UsageError("no test broker is running; start one with `with`, `restart` or `resume`")
-        async with connect(addresses, client_id="flyq-testing") as client:
+        client = connect(addresses, client_id="flyq-testing")
+        client.events = SilentNotifier()
+        async with client:
             yield client
 
     async def _wait(
@@ -132,7 +134,8 @@ class AsyncHelpers:
         if not isinstance(timeout, int | float) or not timeout >= 0:
             raise UsageError(f"timeout must be a non-negative number of seconds, not {timeout!r}")
         loop = asyncio.get_running_loop()
-        deadline, observed, client = loop.time() + timeout, "no broker responded", None
+        deadline, observed = loop.time() + timeout, "no broker responded"
+        client: Client | None = None
         with contextlib.suppress(TimeoutError):
             async with contextlib.AsyncExitStack() as stack, asyncio.timeout(timeout + _GRACE_SECONDS):
                 while True:
@@ -140,7 +143,7 @@ class AsyncHelpers:
                         client = client or await stack.enter_async_context(self._connect(address))
                         return await check(client)
                     except Pending as pending:
-                        observed = pending.observed
+                        observed = str(pending)
                     except FlyqError as error:
                         if isinstance(error, UnknownTopic) or not (
                             error.retriable or isinstance(error, BrokerUnreachable)

@@ -65,26 +65,27 @@ class LoopThread(Generic[S]):
         self._stopped: Future[None] = Future()
         for future in (self._started, self._stopped):
             future.set_running_or_notify_cancel()  # a cancelled waiter must not cancel it
+        self._stop = asyncio.Event()
         loop = asyncio.SelectorEventLoop()  # independent of the application's event loop policy
         self._task = loop.create_task(self._serve())
         self._thread = threading.Thread(target=self._run, args=(self._task,), name="flyq-testing", daemon=True)
         self._thread.start()
 
     def _request_stop(self) -> None:
+        """A start in progress finishes first, because cancelling it could leak descriptors."""
         task, self._task = self._task, None
         if task is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed after a failed start
-                task.get_loop().call_soon_threadsafe(task.cancel)
+                task.get_loop().call_soon_threadsafe(self._stop.set)
 
     async def _serve(self) -> None:
         async with self._server() as server:
             self._started.set_result(server)
-            with contextlib.suppress(asyncio.CancelledError):
-                await asyncio.Future()
+            await self._stop.wait()
 
     def _run(self, task: asyncio.Task[None]) -> None:
         try:
-            with asyncio.Runner(loop_factory=task.get_loop), contextlib.suppress(asyncio.CancelledError):
+            with asyncio.Runner(loop_factory=task.get_loop):
                 task.get_loop().run_until_complete(task)
         except BaseException as error:
             (self._stopped if self._started.done() else self._started).set_exception(error)

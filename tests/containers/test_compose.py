@@ -12,14 +12,19 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+import confluent_kafka
 import pytest
+from testcontainers.core.config import ConnectionMode
+from testcontainers.core.docker_client import DockerClient
 
+from flyq import sync
 from flyq.cli.demo import __main__
 from flyq.cli.demo.files import source_files
+from flyq.testing.container import FlyqContainer
 from tests.support.commands import environment
 from tests.support.compose_cluster import DEPLOY, FAULTS, Compose, ComposeCluster
 from tests.support.docker_engine import DockerEngine, require_engine
-from tests.support.docker_image import ImageParts
+from tests.support.docker_image import IMAGE, ImageParts
 from tests.support.source_tree import source_tree
 
 pytestmark = pytest.mark.privileged
@@ -115,6 +120,23 @@ async def test_the_demos_job_while_containers_are(
     out = capfd.readouterr().out
     assert "records missing: 0, duplicates: 0, out of order: 0\n" in out
     assert [name for name in FAULTS if f" is {name}\n" in out] == [*faults]
+
+
+@pytest.mark.usefixtures("deployed")  # for its engine and image
+def test_the_testcontainers_class(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("testcontainers.core.config.testcontainers_config.tc_host_override", "127.0.0.1")
+    monkeypatch.setattr(DockerClient, "get_connection_mode", lambda _: ConnectionMode.docker_host)
+    with FlyqContainer(IMAGE, {"kafka.num_partitions": 2}) as container:
+        with confluent_kafka.Producer({"bootstrap.servers": container.kafka_bootstrap_servers}) as producer:
+            producer.produce("t", b"v", b"k", partition=1)
+            assert producer.flush(30) == 0
+        with (
+            sync.timeout(30),
+            sync.connect(container.bootstrap_servers) as client,
+            client.consumer("t", auto_offset_reset="earliest") as consumer,
+        ):
+            record = consumer.getone()
+    assert (record.partition, record.key, record.value) == (1, b"k", b"v")
 
 
 async def test_all_stop_in_order_with_one_missing(deployed: Deployed) -> None:

@@ -14,6 +14,7 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import Client
 from flyq.model import errors as e
+from flyq.testing import FlyqBroker
 from tests.support.fake_broker import Events
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
@@ -23,14 +24,8 @@ def config(data_dir: Path, port: int = 0) -> BrokerConfig:
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
-    async with Broker(config(tmp_path)) as running:
-        yield running
-
-
-@pytest.fixture
-async def client(broker: Broker) -> AsyncIterator[Client]:
-    async with flyq.connect(broker.address, retry_backoff_ms=5, close_timeout_ms=1000) as connected:
+async def client(flyq_broker: FlyqBroker) -> AsyncIterator[Client]:
+    async with flyq.connect(flyq_broker.bootstrap_servers, retry_backoff_ms=5, close_timeout_ms=1000) as connected:
         yield connected
 
 

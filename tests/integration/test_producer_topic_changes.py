@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
 import flyq
-from flyq.app.broker import Broker
-from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.admin.admin import Admin
 from flyq.client.api import Client
 from flyq.client.producer import topics
@@ -20,29 +17,23 @@ from flyq.client.producer.producer import Producer
 from flyq.model import errors as e
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.protocol import apis
+from flyq.testing import FlyqBroker
 from tests.support.fake_broker import DROP_AFTER, FakeBroker
 
 KEYED = [(b"%d" % n, b"v") for n in range(40)]
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
-    config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
-    async with Broker(config) as running:
-        yield running
-
-
-@pytest.fixture
-async def admin(broker: Broker) -> AsyncIterator[Admin]:
+async def admin(flyq_broker: FlyqBroker) -> AsyncIterator[Admin]:
     """The admin of a client that shares no metadata with the producer."""
-    async with flyq.connect(broker.address) as other:
+    async with flyq.connect(flyq_broker.bootstrap_servers) as other:
         await other.admin.create_topics({"t": {"num_partitions": 3, "configs": {"max.message.bytes": 100_000}}})
         yield other.admin
 
 
 @pytest.fixture
-async def client(broker: Broker) -> AsyncIterator[Client]:
-    async with flyq.connect(broker.address) as connected:
+async def client(flyq_broker: FlyqBroker) -> AsyncIterator[Client]:
+    async with flyq.connect(flyq_broker.bootstrap_servers) as connected:
         yield connected
 
 
@@ -139,9 +130,14 @@ async def test_a_new_partition_is_not_refused(admin: Admin, producer: Producer, 
 
 @pytest.mark.usefixtures("no_refresh", "admin")
 @pytest.mark.parametrize(("size", "partition"), [(1, 4), (200_000, 1)])
-async def test_the_sync_producer_refreshes_before_it_refuses(broker: Broker, size: int, partition: int) -> None:
+async def test_the_sync_producer_refreshes_before_it_refuses(
+    flyq_broker: FlyqBroker, size: int, partition: int
+) -> None:
     def run() -> list[int]:
-        with flyq.sync.connect(broker.address) as client, flyq.sync.connect(broker.address) as other:
+        with (
+            flyq.sync.connect(flyq_broker.bootstrap_servers) as client,
+            flyq.sync.connect(flyq_broker.bootstrap_servers) as other,
+        ):
             producer = client.producer()
             producer.send_and_wait("t", b"v", partition=0)
             other.admin.alter_topics({"t": {"num_partitions": 5, "set": {"max.message.bytes": MIB}}})

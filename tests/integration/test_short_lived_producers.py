@@ -6,26 +6,22 @@ import asyncio
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
 import flyq
-from flyq.app.broker import Broker
-from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.producer.sequences import Identity, Sequencer
 from flyq.storage.producers.state import ProducerTable
+from flyq.testing import FlyqBroker
 
 LIMIT = 4
 
 
 @pytest.fixture
-async def broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Broker]:
+async def broker(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FlyqBroker]:
     monkeypatch.setattr(ProducerTable.__init__, "__defaults__", (LIMIT,))
-    config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
-    async with Broker(config) as running:
-        async with flyq.connect(running.address) as client:
-            await client.admin.create_topics(["t"])
+    async with FlyqBroker() as running:
+        await running.aio.create_topic("t")
         yield running
 
 
@@ -34,8 +30,8 @@ async def send_once(client: flyq.Client) -> int:
         return (await producer.send_and_wait("t", b"v")).offset
 
 
-async def test_closed_producers_of_one_client_take_no_room(broker: Broker) -> None:
-    async with flyq.connect(broker.address) as client:
+async def test_closed_producers_of_one_client_take_no_room(broker: FlyqBroker) -> None:
+    async with flyq.connect(broker.bootstrap_servers) as client:
         offsets: list[int] = []
         for _ in range(10):
             offsets += await asyncio.gather(*(send_once(client) for _ in range(LIMIT - 1)))
@@ -43,12 +39,12 @@ async def test_closed_producers_of_one_client_take_no_room(broker: Broker) -> No
         assert await client.admin.describe_health() == {1: []}
 
 
-async def test_new_and_evicted_producers_can_write(broker: Broker) -> None:
-    async with flyq.connect(broker.address) as client, client.producer() as idle:
+async def test_new_and_evicted_producers_can_write(broker: FlyqBroker) -> None:
+    async with flyq.connect(broker.bootstrap_servers) as client, client.producer() as idle:
         await idle.send_and_wait("t", b"v")
         await send_once(client)
         for offset in range(2, 10):
-            async with flyq.connect(broker.address) as other:
+            async with flyq.connect(broker.bootstrap_servers) as other:
                 assert await send_once(other) == offset
         assert (await idle.send_and_wait("t", b"v")).offset == 10
         assert await send_once(client) == 11, "the spare id was evicted too"
@@ -87,15 +83,15 @@ os._exit(0)
 
 
 @pytest.mark.parametrize("closed", ["before", "after"])
-async def test_parent_and_child_do_not_reuse_the_same_id(broker: Broker, closed: str) -> None:
-    command = [sys.executable, "-c", FORKING_PROGRAM, str(broker.address), closed]
+async def test_parent_and_child_do_not_reuse_the_same_id(broker: FlyqBroker, closed: str) -> None:
+    command = [sys.executable, "-c", FORKING_PROGRAM, broker.bootstrap_servers, closed]
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
     assert result.stdout.split() == ["0", "1", "2"], result.stderr
 
 
-async def test_an_open_producer_is_refused_in_a_child_that_runs_the_inherited_loop(broker: Broker) -> None:
+async def test_an_open_producer_is_refused_in_a_child_that_runs_the_inherited_loop(broker: FlyqBroker) -> None:
     program = FORKING_PROGRAM.replace("run(finish())", "run(send(first))")
-    command = [sys.executable, "-c", program, str(broker.address), "never"]
+    command = [sys.executable, "-c", program, broker.bootstrap_servers, "never"]
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
     assert result.stdout.split() == ["0", "1"], result.stderr
     assert "UsageError: this client was started in another process" in result.stderr

@@ -15,8 +15,9 @@ import kafka
 import pytest
 
 import flyq
+from flyq.testing import FlyqBroker
 from tests.support.cluster import TIMEOUT
-from tests.support.kafka import KafkaCluster, kafka_broker
+from tests.support.kafka import KafkaCluster
 
 HEADERS = [("trace", b"1")]
 CODECS = ("gzip", "snappy", "lz4", "zstd")
@@ -52,11 +53,11 @@ def python_read(address: str, count: int) -> list[tuple[object, ...]]:
         return [(record.key, record.value, record.headers) for _, record in zip(range(count), consumer, strict=False)]
 
 
-async def test_every_client_reads_what_the_others_wrote(tmp_path: Path) -> None:
+async def test_every_client_reads_what_the_others_wrote() -> None:
     values = [b"%d" % number * 500 for number in range(10)]
     expected = [(b"k", value, HEADERS) for value in values]
-    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
-        address, unsent = broker.kafka_address, iter(values)
+    async with FlyqBroker() as broker, flyq.connect(broker.bootstrap_servers) as client:
+        address, unsent = broker.kafka_bootstrap_servers, iter(values)
         await asyncio.to_thread(python_write, address, next(unsent))
         async with client.producer() as native:
             await native.send("t", next(unsent), key=b"k", headers=HEADERS)
@@ -73,22 +74,24 @@ async def test_every_client_reads_what_the_others_wrote(tmp_path: Path) -> None:
             assert (await consumer.offsets_for_times({partition: records[0].timestamp}))[partition].offset == 0
 
 
-async def test_kafka_python_reads_both_formats(tmp_path: Path) -> None:
+async def test_kafka_python_reads_both_formats() -> None:
     """Separate, because kafka-python needs further packages for every codec but gzip."""
-    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
-        await asyncio.to_thread(confluent_write, broker.kafka_address, "gzip", bytes(500))
+    async with FlyqBroker() as broker, flyq.connect(broker.bootstrap_servers) as client:
+        await asyncio.to_thread(confluent_write, broker.kafka_bootstrap_servers, "gzip", bytes(500))
         async with client.producer() as native:
             await native.send("t", bytes(500), key=b"k", headers=HEADERS)
-        assert await asyncio.to_thread(python_read, broker.kafka_address, 2) == [(b"k", bytes(500), HEADERS)] * 2
+        assert (
+            await asyncio.to_thread(python_read, broker.kafka_bootstrap_servers, 2) == [(b"k", bytes(500), HEADERS)] * 2
+        )
 
 
-async def test_a_transactional_producer_fails_without_retrying(tmp_path: Path) -> None:
+async def test_a_transactional_producer_fails_without_retrying() -> None:
     def begin(address: str) -> None:
         confluent_kafka.Producer({"bootstrap.servers": address, "transactional.id": "x"}).init_transactions(TIMEOUT)
 
-    async with kafka_broker(tmp_path) as broker:
+    async with FlyqBroker() as broker:
         with pytest.raises(confluent_kafka.KafkaException, match="TRANSACTIONAL_ID_AUTHORIZATION_FAILED"):
-            await asyncio.to_thread(begin, broker.kafka_address)
+            await asyncio.to_thread(begin, broker.kafka_bootstrap_servers)
 
 
 PYTHON_PRODUCER = """

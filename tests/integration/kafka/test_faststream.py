@@ -3,15 +3,14 @@
 import asyncio
 import importlib
 import json
-from pathlib import Path
 
 import pytest
 from faststream import AckPolicy, FastStream, Header
 from pydantic import BaseModel
 
 import flyq
+from flyq.testing import FlyqBroker
 from tests.support.cluster import TIMEOUT
-from tests.support.kafka import kafka_broker
 
 
 class Order(BaseModel):
@@ -33,14 +32,14 @@ def application(library: str, address: str, rejected: list[int]) -> FastStream:
 
 
 @pytest.mark.parametrize("library", ["kafka", "confluent"])
-async def test_orders_are_processed_retried_and_committed(library: str, tmp_path: Path) -> None:
-    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+async def test_orders_are_processed_retried_and_committed(library: str) -> None:
+    async with FlyqBroker() as broker, flyq.connect(broker.bootstrap_servers) as client:
         await client.admin.create_topics(["orders", "invoices"])
         async with client.producer() as producer:
             for number in range(3):
                 await producer.send("orders", b'{"number": %d}' % number, key=b"k", headers=[("customer", b"ada")])
         rejected, orders = [], flyq.TopicPartition("orders", 0)
-        app = application(library, broker.kafka_address, rejected)
+        app = application(library, broker.kafka_bootstrap_servers, rejected)
         await app.start()
         try:
             async with client.consumer("invoices", auto_offset_reset="earliest") as consumer, asyncio.timeout(TIMEOUT):

@@ -16,8 +16,8 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 import flyq
-from flyq.app.broker import Broker
-from tests.support.kafka import KafkaCluster, kafka_broker
+from flyq.testing import FlyqBroker
+from tests.support.kafka import KafkaCluster
 
 TIMEOUT = 90
 PARTITIONS = {0, 1, 2, 3}
@@ -96,14 +96,8 @@ async def committed(client: flyq.Client, group: str = "g") -> list[tuple[int, in
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
-    async with kafka_broker(tmp_path) as broker:
-        yield broker
-
-
-@pytest.fixture
-async def client(broker: Broker) -> AsyncIterator[flyq.Client]:
-    async with flyq.connect(broker.address) as client:
+async def client(flyq_broker: FlyqBroker) -> AsyncIterator[flyq.Client]:
+    async with flyq.connect(flyq_broker.bootstrap_servers) as client:
         await client.admin.create_topics({"t": {"num_partitions": 4}})
         await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 0})
         await client.admin.alter_group("g", {"heartbeat.interval.ms": 200})
@@ -118,16 +112,16 @@ def describe(bootstrap: str) -> Any:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_confluent_kafka_rebalances(broker: Broker, client: flyq.Client, protocol: str) -> None:
-    async with Member(broker.kafka_address, "g", PROTOCOLS[protocol]) as first:
+async def test_confluent_kafka_rebalances(flyq_broker: FlyqBroker, client: flyq.Client, protocol: str) -> None:
+    async with Member(flyq_broker.kafka_bootstrap_servers, "g", PROTOCOLS[protocol]) as first:
         await until(lambda: len(first.records) == 4)
-        async with Member(broker.kafka_address, "g", PROTOCOLS[protocol]) as second:
+        async with Member(flyq_broker.kafka_bootstrap_servers, "g", PROTOCOLS[protocol]) as second:
             await until(lambda: len(first.owned) == len(second.owned) == 2)
             assert len(first.revoked) == (4 if protocol == "eager" else 2)
             expected = {frozenset(first.owned), frozenset(second.owned)}
             native = (await client.admin.describe_groups(["g"]))[b"g"]
             assert {frozenset(tp.partition for tp in m.assigned) for m in native.members} == expected
-            group = await asyncio.to_thread(describe, broker.kafka_address)
+            group = await asyncio.to_thread(describe, flyq_broker.kafka_bootstrap_servers)
             assert {frozenset(tp.partition for tp in m.assignment.topic_partitions) for m in group.members} == expected
             await write_round(client)
             await until(lambda: len(first.records + second.records) >= 8)
@@ -137,9 +131,11 @@ async def test_confluent_kafka_rebalances(broker: Broker, client: flyq.Client, p
 
 
 @pytest.mark.parametrize("protocol", ["eager", "consumer"])
-async def test_static_member_restarts_without_a_rebalance(broker: Broker, client: flyq.Client, protocol: str) -> None:
+async def test_static_member_restarts_without_a_rebalance(
+    flyq_broker: FlyqBroker, client: flyq.Client, protocol: str
+) -> None:
     def static(instance: str) -> Member:
-        return Member(broker.kafka_address, "g", PROTOCOLS[protocol] | {"group.instance.id": instance})
+        return Member(flyq_broker.kafka_bootstrap_servers, "g", PROTOCOLS[protocol] | {"group.instance.id": instance})
 
     async with contextlib.AsyncExitStack() as stack:
         async with static("leader") as before:
@@ -151,8 +147,8 @@ async def test_static_member_restarts_without_a_rebalance(broker: Broker, client
             assert (after.owned, other.revoked) == (PARTITIONS - other.owned, [])
 
 
-async def test_native_member_joins_a_pattern_subscriber(broker: Broker, client: flyq.Client) -> None:
-    async with Member(broker.kafka_address, "g", PROTOCOLS["consumer"], "^t.*") as member:
+async def test_native_member_joins_a_pattern_subscriber(flyq_broker: FlyqBroker, client: flyq.Client) -> None:
+    async with Member(flyq_broker.kafka_bootstrap_servers, "g", PROTOCOLS["consumer"], "^t.*") as member:
         await until(lambda: len(member.records) == 4)
         async with client.consumer("t", group_id="g") as native, asyncio.timeout(TIMEOUT):
             await until(lambda: len(member.owned) == 2)
@@ -170,17 +166,19 @@ def read_with_kafka_python(bootstrap: str) -> list[Any]:
     return records
 
 
-async def test_each_client_continues_where_another_stopped(broker: Broker, client: flyq.Client) -> None:
+async def test_each_client_continues_where_another_stopped(flyq_broker: FlyqBroker, client: flyq.Client) -> None:
     async with asyncio.timeout(TIMEOUT):
         async with client.consumer("t", group_id="g", auto_offset_reset="earliest") as native:
             records = [await native.getone() for _ in PARTITIONS]
             await native.commit()
         await write_round(client)
-        async with aiokafka.AIOKafkaConsumer("t", bootstrap_servers=broker.kafka_address, group_id="g") as consumer:
+        async with aiokafka.AIOKafkaConsumer(
+            "t", bootstrap_servers=flyq_broker.kafka_bootstrap_servers, group_id="g"
+        ) as consumer:
             records += [await consumer.getone() for _ in PARTITIONS]
             await consumer.commit()
         await write_round(client)
-        records += await asyncio.to_thread(read_with_kafka_python, broker.kafka_address)
+        records += await asyncio.to_thread(read_with_kafka_python, flyq_broker.kafka_bootstrap_servers)
         await write_round(client)
         async with client.consumer("t", group_id="g") as native:
             records += [await native.getone() for _ in PARTITIONS]

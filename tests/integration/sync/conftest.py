@@ -2,67 +2,28 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import subprocess
 import sys
-import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from flyq import sync
-from flyq.app.broker import Broker
-from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.protocol import apis
+from flyq.testing import FlyqBroker
+from flyq.testing.loop_thread import LoopThread
 from tests.support.commands import environment
 from tests.support.fake_broker import HANG, FakeBroker
 from tests.support.timeouts import LONG_MS
 
 
-@contextmanager
-def in_thread(server: Callable[[], AbstractAsyncContextManager[Any]]) -> Iterator[Any]:
-    """What `server()` enters, in a loop and thread of its own."""
-    loop = asyncio.new_event_loop()
-    ready, stop = threading.Event(), asyncio.Event()
-    found: list[Any] = []
-
-    async def serve() -> None:
-        async with server() as running:
-            found.append(running)
-            ready.set()
-            await stop.wait()
-
-    def work() -> None:
-        asyncio.set_event_loop(loop)
-        try:
-            loop.run_until_complete(serve())
-            loop.run_until_complete(loop.shutdown_default_executor())
-        finally:
-            ready.set()
-            loop.close()
-
-    thread = threading.Thread(target=work, name="broker")
-    thread.start()
-    try:
-        assert ready.wait(30)
-        yield found[0]
-    finally:
-        loop.call_soon_threadsafe(stop.set)
-        thread.join(30)
-        assert not thread.is_alive()
-
-
 @pytest.fixture(scope="session")
-def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Of a broker that runs in this process."""
-    section = BrokerSection(data_dir=str(tmp_path_factory.mktemp("data")))
-    config = BrokerConfig(broker=section, listen=ListenSection(port=0))
-    with in_thread(lambda: Broker(config)) as broker:
-        yield broker.address
+def address() -> Iterator[str]:
+    with FlyqBroker() as broker:
+        yield broker.bootstrap_servers
 
 
 @pytest.fixture
@@ -77,7 +38,7 @@ def silent() -> Iterator[sync.Client]:
             yield broker
 
     with (
-        in_thread(serve) as broker,
+        LoopThread(serve) as broker,
         sync.connect(broker.address, close_timeout_ms=300, request_timeout_ms=LONG_MS) as connected,
     ):
         yield connected

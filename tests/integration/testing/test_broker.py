@@ -82,6 +82,8 @@ def test_mistakes():
             pass
         with pytest.raises(UsageError, match="count"):
             broker.read_records("t", -1)
+        with pytest.raises(UsageError, match="topics"):
+            broker.wait_for_group("g", ["t"])
         with pytest.raises(UsageError, match="timeout"):
             broker.wait_for_group("g", timeout=float("nan"))
     with pytest.raises(UsageError, match="not running"):

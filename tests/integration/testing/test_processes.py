@@ -36,7 +36,7 @@ def output(directory, *arguments):
 
 
 @pytest.mark.parametrize("flyq_settings", [{"telemetry.log_format": "json"}])
-async def test_failover(flyq_cluster):
+async def test_failover(caplog, flyq_cluster):
     cluster = flyq_cluster
     cluster.create_topic("t")
     cluster.send("t", b"1")
@@ -57,8 +57,9 @@ async def test_failover(flyq_cluster):
     for action in (cluster.kill, cluster.restart):
         for broker_id in cluster.broker_ids:
             action(broker_id)
-    assert [record.value for record in cluster.read_records("t")] == [b"1", b"2", b"3"]
+    assert [record.value for record in cluster.read_records("t", 3)] == [b"1", b"2", b"3"]
     assert '"level": "info"' in cluster.logs()
+    assert caplog.get_records("setup") + caplog.records == []
     with pytest.raises(UsageError, match="1, 2 or 3"):
         cluster.kill(0)
     with pytest.raises(UnknownPartition):
