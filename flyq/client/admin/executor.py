@@ -11,6 +11,7 @@ from flyq.client.cluster.connection import Connection
 from flyq.model.errors import (
     BrokerUnreachable,
     FlyqError,
+    UnknownApi,
 )
 from flyq.model.messages import core as m
 from flyq.protocol.apis import Api
