@@ -8,12 +8,11 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
 from flyq.model import reasons as codes
+from flyq.model.group_lag import is_late
 from flyq.model.messages.core import TopicDescription
 
 RAFT_BEHIND = 10_000
 """Entries; a follower that is in order lacks a few."""
-GROUP_LATE_SECONDS = 300
-"""So long ago the record was written that a group has to read next; the alert FlyqGroupLate has the same."""
 INDEX_STALE_SECONDS = 600
 """Indexes are built in the background; the alert FlyqIndexStale has the same."""
 _SEVERITY: Mapping[str, str] = {
@@ -106,7 +105,7 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
     """Groups that are far behind, each with the partition where it is worst."""
     late: dict[bytes, tuple[float, str]] = {}
     for at in facts.behind:
-        if at.seconds is not None and at.seconds > GROUP_LATE_SECONDS:
+        if at.seconds is not None and is_late(at.seconds):
             seen = f"{_text(at.group)} {short_seconds(at.seconds)} in {at.topic}-{at.partition} ({at.lag:,} records)"
             late[at.group] = max(late.get(at.group, (0.0, "")), (at.seconds, seen))
     if late:

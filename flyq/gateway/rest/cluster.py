@@ -11,8 +11,10 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import error_body, json_response, whole
+from flyq.gateway.rest.groups import RestGroups
 from flyq.model import reasons as codes
 from flyq.model.errors import FlyqError
+from flyq.model.group_lag import GROUP_LATE_SECONDS
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
@@ -21,6 +23,7 @@ from flyq.protocol import apis
 
 MOST_REASONS = 200
 """Told one by one; all are counted."""
+MAX_LAGGING_GROUPS = 5
 MOST_EVENTS = 1_000
 _DAY_SECONDS = 86_400
 
@@ -30,6 +33,7 @@ class RestCluster:
 
     def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._ask = ask
+        self._groups = RestGroups(ask, wall_ms)
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
@@ -50,12 +54,14 @@ class RestCluster:
         return json_response(whole(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
-        """Everything that is not as it should be, as `flyq admin cluster health` tells it."""
+        """Report the problems that `flyq admin cluster health` does. `?lag=1` also checks consumer groups."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
-        told, led = await asyncio.gather(
+        with_lag = request.query.get("lag") in ("1", "true")
+        told, led, groups = await asyncio.gather(
             self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse, ids),
             asyncio.gather(*(self._unhealthy(request, broker) for broker in ids)),
+            self._lagging(request, with_lag),
         )
         found: list[tuple[str, str, str]] = []
         if cluster.controller is None:
@@ -67,12 +73,18 @@ class RestCluster:
         states = {(state.topic, state.partition): state for some in led for state in some}
         for (topic, partition), state in sorted(states.items()):
             found += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
+        why = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
+        found += [(f"group {row['group']}", codes.CONSUMER_LAG, why) for row in groups if row["late"]]
+        extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
             {"what": what, "code": code, "reason": reason, "runbook": runbook(code)}
             for what, code, reason in found[:MOST_REASONS]
         ]
         counts = Counter(code for _, code, _ in found)
-        return json_response({"healthy": not found, "reasons": reasons, "counts": dict(counts)})
+        return json_response({"healthy": not found, "reasons": reasons, "counts": dict(counts), **extra})
+
+    async def _lagging(self, request: web.Request, wanted: bool) -> list[dict[str, Any]]:
+        return await self._groups.lagging(request) if wanted else []
 
     async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
         """Those that `leader` leads, if it answers; None = all, as far as this broker's metadata tells."""

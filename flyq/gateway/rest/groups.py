@@ -14,6 +14,7 @@ from flyq.broker.monitoring.lag import MOST_HOLES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_response
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
+from flyq.model.group_lag import is_late
 from flyq.model.limits import MAX_GROUP_ID
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
@@ -36,31 +37,57 @@ class RestGroups:
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
-        return [web.get("/v1/groups", self.groups), web.get("/v1/groups/{group:[^/]+}", self.group)]
+        return [
+            web.get("/v1/groups", self.groups),
+            web.get("/v1/groups/{group:[^/]+}", self.group),
+            web.get("/v1/topics/{name}/groups", self.topic_groups),
+        ]
 
     async def groups(self, request: web.Request) -> web.Response:
         """Groups in the order of their ids, a page of them; `?lag=1`: how far they are behind, and were."""
         message = o.ListGroupsRequest(_after(request))
         found, _ = await self._ask(request, apis.LIST_GROUPS, message, o.ListGroupsResponse)
-        groups: list[dict[str, Any]] = [
-            {
-                **_named(listing.group),
-                "state": listing.state,
-                "members": listing.members,
-                "partitions": listing.partitions,
-                "coordinator": _broker(listing.coordinator),
-            }
-            for listing in found.groups
-        ]
+        groups = [_summary(listing) for listing in found.groups]
         if request.query.get("lag") in ("1", "true"):
             behind, _ = await self._behind(request)
             for row, listing in zip(groups, found.groups, strict=True):
-                one = behind.get(listing.group, GroupTrend(listing.group))
-                known = one.partitions >= listing.partitions
-                row["lag"] = one.lag if known else None
-                row["lag_seconds"] = max(0, one.lag_ms) / 1000 if known else None
-                row["trend"] = one.trend if known else []
+                row.update(_total_lag(listing, behind.get(listing.group, GroupTrend(listing.group))))
         return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
+
+    async def lagging(self, request: web.Request) -> list[dict[str, Any]]:
+        """Return all visible groups that have lag, the furthest behind in time first."""
+        behind = {group: trend for group, trend in (await self._behind(request))[0].items() if trend.lag}
+        listings: list[o.GroupListing] = []
+        message = o.ListGroupsRequest()
+        while behind:
+            page, _ = await self._ask(request, apis.LIST_GROUPS, message, o.ListGroupsResponse)
+            listings += [listing for listing in page.groups if listing.group in behind]
+            if not page.more:
+                break
+            message = o.ListGroupsRequest(page.groups[-1].group)
+            await asyncio.sleep(0)
+        # Whole minutes, because brokers measure at different moments and rows would keep changing places.
+        listings.sort(key=lambda one: (-behind[one.group].lag_ms // 60_000, -behind[one.group].lag))
+        return [_summary(listing) | _total_lag(listing, behind[listing.group]) for listing in listings]
+
+    async def topic_groups(self, request: web.Request) -> web.Response:
+        """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
+        wanted = m.MetadataRequest([request.match_info["name"]])
+        topic = (await self._ask(request, apis.METADATA, wanted, m.MetadataResponse))[0].topics[0]
+        if topic.error:
+            raise error_from_code(topic.error, topic.message, topic.details)
+        page, _ = await self._ask(request, apis.LIST_GROUPS, o.ListGroupsRequest(_after(request)), o.ListGroupsResponse)
+        if not page.groups:
+            return json_response({"groups": [], "next_page": ""})
+        message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
+        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message, o.DescribeGroupsResponse)
+        rows = []
+        for listing, info in zip(page.groups, found.groups, strict=False):  # a large response ends early
+            committed = [entry for entry in info.offsets if entry.topic_id == topic.topic_id]
+            if committed or any(topic.name in member.topics for member in info.members):
+                rows.append(_summary(listing) | _topic_lag(await self._offsets(request, committed, {})))
+        more = page.more or len(found.groups) < len(page.groups)
+        return json_response({"groups": rows, "next_page": quote(found.groups[-1].group, "") if more else ""})
 
     async def group(self, request: web.Request) -> web.Response:
         """Members with what is assigned to them, committed offsets with their lag."""
@@ -170,6 +197,37 @@ class RestGroups:
             if offset >= result.high_watermark:
                 return 0, 0.0, ""  # compaction has removed all the rest
         return lag, None, "too many empty batches after the committed offset"
+
+
+def _summary(listing: o.GroupListing) -> dict[str, Any]:
+    return {
+        **_named(listing.group),
+        "state": listing.state,
+        "members": listing.members,
+        "partitions": listing.partitions,
+        "coordinator": _broker(listing.coordinator),
+    }
+
+
+def _total_lag(listing: o.GroupListing, behind: GroupTrend) -> dict[str, Any]:
+    known, seconds = behind.partitions >= listing.partitions, max(0, behind.lag_ms) / 1000
+    return {
+        "lag": behind.lag if known else None,
+        "lag_seconds": seconds if known else None,
+        "late": is_late(seconds),
+        "trend": behind.trend if known else [],
+    }
+
+
+def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
+    known = bool(offsets) and all(row["lag"] is not None for row in offsets)
+    seconds = max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0)
+    return {
+        "partitions": len(offsets),
+        "lag": sum(row["lag"] for row in offsets) if known else None,
+        "lag_seconds": seconds if known else None,
+        "late": is_late(seconds),
+    }
 
 
 def _named(group: bytes) -> dict[str, str]:

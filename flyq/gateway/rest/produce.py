@@ -15,6 +15,7 @@ from flyq.gateway.request_body import Body, BodyReader, defer_continue
 from flyq.gateway.responses import error_body, json_response, status_of
 from flyq.gateway.rest.produce_input import PartitionWrite, parse_records, plan_writes
 from flyq.gateway.upgrade import peer_of
+from flyq.host.clock import stopwatch
 from flyq.model import limits
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, error_from_code, may_be_written
 from flyq.model.messages import core as m
@@ -79,11 +80,14 @@ class RestProduce:
         partitions = [m.ProducePartition(topic.topic_id, write.partition, len(write.batches)) for write in writes]
         payload = memoryview(bytearray().join(write.batches for write in writes))
         request = Request(apis.PRODUCE, apis.PRODUCE.max_version, 0, m.ProduceRequest(partitions), payload, peer)
+        started = stopwatch()
         try:
             result = self._registry.handler(request)
             reply = cast(Reply, await result if inspect.isawaitable(result) else result)
         except FlyqError as error:
+            self._registry.observe(apis.PRODUCE, stopwatch() - started, error.code, None)
             return [m.ProduceResult(**m.error_fields(error))] * len(writes)
+        self._registry.observe(apis.PRODUCE, stopwatch() - started, 0, None)
         if reply.settled is not None:
             body.in_use.append(reply.settled)
         return cast(m.ProduceResponse, reply.message).partitions

@@ -115,7 +115,7 @@ def _split(body: bytes | bytearray) -> list[Raw]:
             raise
         view = memoryview(body)
         return [Raw(view[line.start() : line.end()]) for line in islice(_LINE.finditer(body), MAX_RECORDS + 1)]
-    if memoryview(document)[:1] != b"[":
+    if memoryview(document)[0] != ord("["):
         try:
             document = msgspec.json.decode(document, type=_Page).records
         except msgspec.ValidationError:

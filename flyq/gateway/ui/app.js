@@ -62,8 +62,8 @@ class Page {
   /** Hear these answers whenever they change: `{path: (answer) => ...}`. */
   follow(heard, every = 1) {
     const parts = Object.entries(heard).map(([path, hear]) => [path, (answer) => this.hear(path, answer, hear)]);
-    parts.push(["/v1/cluster/health", (answer) => this.health(answer, heard["/v1/cluster/health"])]);
-    this.live.change(parts.filter(([path], at) => path !== "/v1/cluster/health" || at === parts.length - 1), every);
+    parts.push(["/v1/cluster/health?lag=1", (answer) => this.health(answer, heard["/v1/cluster/health"])]);
+    this.live.change(parts.filter(([path]) => path !== "/v1/cluster/health"), every);
   }
 
   hear(path, answer, hear) {

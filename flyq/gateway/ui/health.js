@@ -31,7 +31,7 @@ export class Reasons {
     const worst = [...kinds].sort(([one], [other]) => BAD.has(other) - BAD.has(one));
     const lines = worst.flatMap(([code, reasons]) => {
       const all = answer.counts[code] ?? reasons.length;
-      return all <= APART ? reasons.map((one) => this.line(`${code} ${one.what}`, one, one.what, one.reason)) : [this.line(code, reasons[0], many(all, "partition"), `${reasons[0].what}: ${reasons[0].reason}`)];
+      return all <= APART ? reasons.map((one) => this.line(`${code} ${one.what}`, one, one.what, one.reason)) : [this.line(code, reasons[0], many(all, /^(broker|group) /.exec(reasons[0].what)?.[1] ?? "partition"), `${reasons[0].what}: ${reasons[0].reason}`)];
     });
     this.node.replaceChildren(...lines);
     this.node.hidden = !lines.length;
@@ -41,7 +41,7 @@ export class Reasons {
     const made = this.made.get(key) ?? this.make(reason);
     this.made.set(key, made);
     const href = place(reason.what);
-    put(made.what, state(BAD.has(reason.code) ? "bad" : "warn", href ? h("a", { href: what === reason.what ? href : "#/partitions?problems=1" }, what) : what));
+    put(made.what, state(BAD.has(reason.code) ? "bad" : "warn", href ? h("a", { href: what === reason.what || !href.startsWith("#/topics/") ? href : "#/partitions?problems=1" }, what) : what));
     put(made.why, text);
     return made.line;
   }

@@ -5,12 +5,31 @@ import { clock } from "./format.js";
 const WIDE = 1000;
 const HIGH = 100;
 
-/** The next number that is pleasant to read; sizes (`base` 1024) are so in their unit. */
-function round(value, base) {
-  if (value <= 0) return 1;
-  const size = base ** Math.max(0, Math.floor(Math.log(value) / Math.log(base)));
-  const unit = 10 ** Math.floor(Math.log10(value / size));
-  return [1, 2, 5, 10].map((step) => step * unit).find((step) => step >= value / size * 0.999) * size;
+export const BYTES = [1, 2 ** 10, 2 ** 20, 2 ** 30];
+export const MILLISECONDS = [1, 1000, 60_000, 3_600_000, 86_400_000];
+
+/** The top of the value axis: at least `value`, and twice a round number of one of `units`. */
+function round(value, units) {
+  const half = Math.max(1, value / 2);
+  const steps = units.map((unit) => {
+    const power = unit * 10 ** Math.max(0, Math.floor(Math.log10(half / unit)));
+    return [1, 2, 5, 10].map((step) => step * power).find((step) => step >= half);
+  });
+  const at = units.findLastIndex((unit) => unit <= half);
+  // Prefer the next unit to 500 KiB or 50 s, whose doubles are not round.
+  return 2 * (steps[at] * 2.1 > units[at + 1] ? units[at + 1] : steps[at]);
+}
+
+/** Labels at whole minutes between `start` and `end`. */
+function timeLabels(start, end) {
+  const step = [1, 2, 5].map((minutes) => minutes * 60_000).find((ms) => (end - start) / ms <= 3);
+  const labels = [];
+  for (let at = Math.ceil(start / step) * step; at <= end; at += step) {
+    const label = h("span", {}, clock(at).slice(-8, -3));
+    label.style.left = `${((at - start) / (end - start)) * 100}%`;
+    labels.push(label);
+  }
+  return labels;
 }
 
 /** Pieces of a line; a value of null is a gap. */
@@ -32,10 +51,11 @@ export const span = (points) => Math.min(15, Math.max(2, Math.ceil((Date.now() -
 
 /** A figure: title, the newest value, and its way there. `bars` for what is counted. */
 export class Plot {
-  constructor({ title, format, bars = false, base = 10, sum = false, about = "" }) {
-    Object.assign(this, { format, bars, base, sum, title });
+  constructor({ title, format, bars = false, units = [1], sum = false, about = "" }) {
+    Object.assign(this, { format, bars, units, sum, title });
     this.points = [];
-    this.top = "";
+    this.valueAxis = h("div", { class: "value-axis", "aria-hidden": "true" });
+    this.timeAxis = h("div", { class: "time-axis", "aria-hidden": "true" });
     this.value = h("span", { class: "value" }, "–");
     this.when = h("span", { class: "when" });
     this.cursor = h("span", { class: "cursor", hidden: true });
@@ -48,7 +68,7 @@ export class Plot {
       blur: () => this.look(null),
       keydown: (event) => this.step(event),
     } }, this.drawing, this.cursor);
-    this.node = h("figure", { class: "plot" }, h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when), this.frame);
+    this.node = h("figure", { class: "plot" }, h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when), this.valueAxis, this.frame, this.timeAxis);
   }
 
   /** `[{at: ms, value: number or null}]`, the oldest first. */
@@ -58,9 +78,9 @@ export class Plot {
     this.start = this.end - this.minutes * 60_000;
     this.points = points.filter((point) => point.at >= this.start);
     const highest = Math.max(0, ...this.points.map((point) => point.value ?? 0));
-    const top = round(highest, this.base);
+    const top = round(highest, this.units);
     const x = (at) => ((at - this.start) / (this.end - this.start)) * WIDE;
-    const y = (value) => HIGH - (value / top) * (HIGH - 4);
+    const y = (value) => HIGH - (value / top) * HIGH;
     if (this.bars) {
       this.line.setAttribute("d", this.points.filter((point) => point.value).map((point) => `M${x(point.at).toFixed(1)} ${HIGH}V${y(point.value).toFixed(1)}`).join(""));
       this.line.classList.add("bars");
@@ -69,7 +89,8 @@ export class Plot {
       this.line.setAttribute("d", found.map(line).join(""));
       this.area.setAttribute("d", found.map((piece) => `${line(piece)}V${HIGH}H${piece[0][0].toFixed(1)}Z`).join(""));
     }
-    this.top = highest > 0 ? this.format(top) : "";
+    put(this.valueAxis, [top, top / 2, 0].map((value) => h("span", {}, value ? highest > 0 && this.format(value) : "0")));
+    this.timeAxis.replaceChildren(...timeLabels(this.start, this.end));
     this.frame.setAttribute("aria-label", `${this.title}: now ${this.newest()}, highest ${this.format(highest)} in ${this.minutes} minutes`);
     if (this.cursor.hidden) this.look(null);
   }
@@ -85,7 +106,7 @@ export class Plot {
     const near = at === null ? null : this.points.reduce((best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best), null);
     this.at = near;
     this.cursor.hidden = !near;
-    put(this.when, near ? clock(near.at) : this.top); // beside the line that it names, or the time under the pointer
+    put(this.when, near ? clock(near.at) : "");
     put(this.value, near ? this.format(near.value) : this.newest());
     if (near) this.cursor.style.left = `${((near.at - this.start) / (this.end - this.start)) * 100}%`;
   }

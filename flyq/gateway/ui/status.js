@@ -33,6 +33,7 @@ export function troubles(problems) {
 /** Where something of a reason (`broker 2`, `orders-3`) is to be seen. */
 export function place(what) {
   if (/^broker \d+$/.test(what)) return "#/brokers";
+  if (what.startsWith("group ")) return "#/groups";
   const found = /^(.+)-\d+$/.exec(what);
   return found ? `#/topics/${encodeURIComponent(found[1])}` : null;
 }

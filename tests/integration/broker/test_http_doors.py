@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import time
 from typing import Any
 
+import flyq
 from flyq.version import __version__
 
 
@@ -93,3 +95,22 @@ async def test_indexes(rig: Any) -> None:
     _, rest = await rig.http("/v1/topics/orders/indexes?after=orders:0")
     assert [index["partition"] for index in rest["indexes"]] == [1]
     assert (await rig.http("/v1/topics/nothing/indexes"))[0] == 404
+
+
+async def test_lagging_groups_in_health_and_by_topic(rig: Any) -> None:
+    async with flyq.connect(f"127.0.0.1:{rig.port}") as client:
+        for name, age in (("recent", 0), ("stale", 600)):
+            await rig.create(name)
+            async with client.producer() as producer:
+                for _ in range(3):
+                    await producer.send(name, b"v", timestamp=int(time.time() - age) * 1000)
+            async with client.consumer(name, group_id=name, auto_offset_reset="earliest") as consumer:
+                await consumer.getone()
+                await consumer.commit()
+    assert (await rig.http("/v1/cluster/health"))[1] == {"healthy": True, "reasons": [], "counts": {}}
+    _, health = await rig.http("/v1/cluster/health?lag=1")
+    assert [(reason["what"], reason["code"]) for reason in health["reasons"]] == [("group stale", "consumer-lag")]
+    assert [(row["group"], row["late"]) for row in health["lagging"]] == [("stale", True), ("recent", False)]
+    _, page = await rig.http("/v1/topics/stale/groups")
+    assert [(row["group"], row["lag"], row["late"]) for row in page["groups"]] == [("stale", 2, True)]
+    assert (await rig.http("/v1/topics/missing/groups"))[0] == 404

@@ -102,11 +102,31 @@ async def test_every_page_records_and_a_killed_leader(
     await the_command_finds_the_same(browser, cluster, capfd)
     await what_is_hostile_stays_text(browser, cluster)
 
+    await check_lag_and_axes(browser, cluster)
+
     await kill_a_leader(browser, cluster)
     await browser.until("/led by|changed leader/.test(document.querySelector('.events').innerText)")
     await browser.ask("document.querySelector('.how').click()")
     await browser.until("document.querySelector('.advice li, .advice p')")
     assert browser.complaints == []
+
+
+async def check_lag_and_axes(browser: Browser, cluster: ProcessCluster) -> None:
+    client = await cluster.client()
+    await client.admin.create_topics(["old"])
+    async with client.producer() as producer:
+        for _ in range(2):
+            await producer.send("old", b"v", timestamp=1)
+    async with client.consumer("old", group_id="archiver", auto_offset_reset="earliest") as consumer:
+        await consumer.getone()
+        await consumer.commit()
+    await show(browser, cluster, "", "more than 5 minutes behind")
+    assert await browser.ask("document.querySelector('.lagging tbody a').innerText") == "archiver"
+    await browser.until("/B.s/.test(document.querySelector('.value-axis').innerText)")
+    await browser.until("/^[0-9]{2}:[0-9]{2}/.test(document.querySelector('.time-axis').innerText)")
+    await show(browser, cluster, "topics/old", "archiver")
+    await client.admin.delete_groups(["archiver"])
+    await show(browser, cluster, "", "Everything is healthy")
 
 
 async def find_a_record_by_keys(browser: Browser, cluster: ProcessCluster) -> None:

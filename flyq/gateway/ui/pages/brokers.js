@@ -2,7 +2,7 @@
 import { h, put } from "../dom.js";
 import { bytes, bytesPerSecond, clock, count, duration, many, micros } from "../format.js";
 import { History } from "../history.js";
-import { Plot } from "../plot.js";
+import { BYTES, Plot } from "../plot.js";
 import { facts, state } from "../status.js";
 import { Table } from "../table.js";
 
@@ -23,7 +23,7 @@ class Broker {
     this.state = h("span");
     this.why = h("div");
     this.facts = h("div");
-    this.plot = new Plot({ title: "Bytes in", format: bytesPerSecond, base: 1024 });
+    this.plot = new Plot({ title: "Bytes in", format: bytesPerSecond, units: BYTES });
     this.node = h("section", { class: "panel" }, h("header", {}, this.title, this.state), this.why, this.plot.node, h("br"), this.facts);
   }
 

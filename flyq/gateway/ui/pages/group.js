@@ -1,9 +1,9 @@
 // A consumer group's offsets, lag and members.
 import { h, put, to } from "../dom.js";
 import { clock, count, duration, many } from "../format.js";
-import { Plot } from "../plot.js";
+import { groupState } from "../lag.js";
+import { MILLISECONDS, Plot } from "../plot.js";
 import { Table } from "../table.js";
-import { groupState } from "./groups.js";
 
 // The IDs of classic Kafka members begin with the client ID and end with a UUID.
 const short = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(-36).slice(0, 6)}`;
@@ -12,7 +12,7 @@ export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
   page.head(page.path[1], { back: ["#/groups", "Groups"] });
   const lag = new Plot({ title: "Lag in records", format: count });
-  const late = new Plot({ title: "Time lag", format: duration });
+  const late = new Plot({ title: "Time lag", format: duration, units: MILLISECONDS });
   const owners = new Map();
   const offsets = new Table({
     label: "Committed offsets", key: (row) => `${row.topic_id}:${row.partition}`, empty: "No committed offsets.",

@@ -1,6 +1,7 @@
 // A topic's partitions and configuration.
 import { h, put, to } from "../dom.js";
 import { bytes, clock, count, duration, many } from "../format.js";
+import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
 import { replicas } from "../replicas.js";
 import { facts, notice, problem, state, troubles } from "../status.js";
@@ -11,6 +12,8 @@ const SOON_MS = 10_000;
 
 /** Partitions that one answer has for certain. */
 const PAGE = 450;
+
+const GROUPS_REFRESH_MS = 5000;
 
 const SEGMENTS = [
   { title: "Segment", of: (row) => count(row.base_offset) },
@@ -50,6 +53,35 @@ async function details(node, one) {
   } catch (error) {
     put(node, problem(error));
   }
+}
+
+/** The topic's groups. They are polled, because the list can span pages and costs a fetch per partition. */
+function groupsOf(page, path) {
+  const table = new Table({ label: "Groups", key: (row) => row.path, columns: GROUP_COLUMNS, empty: "No group consumes this topic." });
+  const failure = h("div");
+  let loading = false;
+  async function load() {
+    if (loading || document.hidden) return;
+    loading = true;
+    try {
+      const rows = [];
+      let after = "";
+      do {
+        const response = await get(`${path}/groups?after=${after}`);
+        rows.push(...response.groups);
+        after = response.next_page; // already percent-encoded
+      } while (after);
+      table.set(rows);
+      put(failure);
+    } catch (error) {
+      put(failure, problem(error));
+    }
+    loading = false;
+  }
+  const timer = setInterval(load, GROUPS_REFRESH_MS);
+  page.ends.push(() => { clearInterval(timer); table.close(); });
+  load();
+  return h("div", {}, failure, table.node);
 }
 
 export default async function topic(page) {
@@ -92,7 +124,7 @@ export default async function topic(page) {
   });
   const settings = h("div");
   page.ends.push(() => { clearTimeout(wait); table.close(); });
-  page.node.append(table.node, h("h2", {}, "Settings"), settings);
+  page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), h("h2", {}, "Settings"), settings);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
   // what leaders know is asked for the partitions on the screen: there may be thousands
   function follow(there) {
