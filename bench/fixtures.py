@@ -7,9 +7,13 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
+from importlib.metadata import Distribution
+from pathlib import Path
 
+import flyq
 from flyq.testing import FlyqBroker, FlyqCluster
 
 _IMPORT = (
@@ -20,6 +24,20 @@ _IMPORT = (
 def plugin_import() -> float:
     environment = os.environ | {"PYTHONDONTWRITEBYTECODE": ""}  # an installed package has bytecode
     return float(subprocess.check_output([sys.executable, "-c", _IMPORT], env=environment))
+
+
+def plugin_listing() -> float:
+    """pytest lists the files of every plugin. An editable install has none, so this imitates an installed wheel."""
+    package = Path(flyq.__file__).parent
+    rows = [f"flyq/{path.relative_to(package)}" for path in package.rglob("*.py")]
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "flyq").symlink_to(package)
+        info = Path(directory, "flyq.dist-info")
+        info.mkdir()
+        (info / "RECORD").write_text("".join(f"{row},sha256=0,1\n{row}c,,\n" for row in rows))
+        start = time.perf_counter()
+        assert [str(file) for file in Distribution.at(info).files or ()]
+        return time.perf_counter() - start
 
 
 def lifetime(server: FlyqBroker | FlyqCluster, records: bool = False) -> float:
@@ -43,6 +61,7 @@ def main() -> None:
     runs = max(1, parser.parse_args().runs)
     print(f"{'milliseconds':<42}{'first':>10}{'median':>10}{'maximum':>10}")
     report("import the plugin, including flyq", plugin_import, runs // 10 + 1)
+    report("pytest lists the installed files", plugin_listing, runs // 10 + 1)
     report("start and stop a broker", lambda: lifetime(FlyqBroker()), runs)
     report("the same with a topic, a write and a read", lambda: lifetime(FlyqBroker(), records=True), runs)
     report("start and stop a cluster", lambda: lifetime(FlyqCluster()), runs // 25 + 1)

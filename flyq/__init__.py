@@ -4,6 +4,8 @@
     with flyq.sync.connect("localhost:7171") as client: ...
 
 Names are imported on first use, so that `import flyq` is fast.
+
+PYTEST_DONT_REWRITE: without this marker, pytest warns if the package was imported before its plugin.
 """
 
 from __future__ import annotations

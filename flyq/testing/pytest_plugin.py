@@ -19,6 +19,12 @@ _LOG_LINES = 300
 _LOGS = pytest.StashKey[dict[str, Callable[[], str]]]()
 
 
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Stop pytest from recompiling all of FlyQ to rewrite its assertions. There is no public option for this."""
+    with contextlib.suppress(AttributeError):
+        pluginmanager.rewrite_hook._must_rewrite.discard("flyq")  # type: ignore[attr-defined]
+
+
 @pytest.fixture
 def flyq_settings() -> Mapping[str, object]:
     """Settings for `flyq_broker` and `flyq_cluster`. Override or parametrize this fixture to change them."""

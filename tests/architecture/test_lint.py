@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = [name for name in ("flyq", "tests", "bench", "deploy") if (ROOT / name).is_dir()]
+FOLDERS = [name for name in ("flyq", "tests", "bench", "deploy", "examples") if (ROOT / name).is_dir()]
 
 
 def run(*command: str) -> tuple[int, str]:
