@@ -1,7 +1,8 @@
 """Checks the arguments of public calls against their annotations, and converts durations and times.
 
 The checks accept the substitutes that programs rely on: any number for an int, a pair for a `TopicPartition`, any
-iterable for a sequence, and None for a parameter whose default is empty. Per-record calls do not use `checked`.
+iterable for a sequence, anything with a truth value for a bool, and None, False or "" for a parameter whose default is
+empty. Per-record calls do not use `checked`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from numbers import Real
 from types import UnionType
 from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
+from flyq.client.events import log
 from flyq.model.errors import InvalidName, InvalidRecord, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.builder import check_timestamp
@@ -27,9 +29,10 @@ _SUBSTITUTES: dict[Any, Any] = {
     Any: object,
     int: (int, Real),
     float: (int, Real),
-    bool: (int, type(None)),
     bytes: (bytes, bytearray, memoryview),
 }
+_GROUP_INTERVALS = ("max_poll_interval_ms", "auto_commit_interval_ms")
+"""Ignored without a group, so they may be unset. With one, `GroupSettings` checks them."""
 
 
 def to_ms(duration: T | timedelta) -> T | int:
@@ -87,10 +90,10 @@ def check_destination(topic: object, partition: object) -> None:
 
 
 def check_listener(listener: object) -> None:
-    """Check that a rebalance listener has at least one of the callbacks."""
+    """Warn about a rebalance listener without callbacks. It is not an error, because each one is optional."""
     callbacks = ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost")
     if listener is not None and not any(hasattr(listener, name) for name in callbacks):
-        raise wrong_type("listener", "a RebalanceListener", listener)
+        log.warning("listener of type %s has none of the methods %s", type(listener).__name__, ", ".join(callbacks))
 
 
 def _type_names(values: Any) -> str:
@@ -98,7 +101,12 @@ def _type_names(values: Any) -> str:
 
 
 def _is_iterable(value: object) -> bool:
-    return isinstance(value, Iterable) and not isinstance(value, str | bytes)
+    return (isinstance(value, Iterable) or hasattr(type(value), "__getitem__")) and not isinstance(value, str | bytes)
+
+
+def _is_unset(parameter: inspect.Parameter, value: object) -> bool:
+    is_empty = isinstance(value, bool | str | None) and not value
+    return is_empty and (not parameter.default or parameter.name in _GROUP_INTERVALS)
 
 
 def is_partition(value: object) -> bool:
@@ -121,6 +129,8 @@ def _predicate(hint: Any) -> Callable[[Any], bool]:
         return lambda value: _is_iterable(value) and (not isinstance(value, Collection) or all(map(item, value)))
     if origin is TopicPartition:
         return is_partition
+    if origin is bool:
+        return lambda value: hasattr(value, "__bool__") or hasattr(value, "__len__")
     if origin is Literal:
         types = tuple(map(type, arguments))
     elif isinstance(origin, type) and issubclass(origin, Enum):
@@ -143,7 +153,7 @@ def _checker(function: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[st
 
     def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         for name, value in (*zip(positional + rest * len(args), args, strict=False), *kwargs.items()):
-            if name in accepts and not accepts[name](value) and (value is not None or parameters[name].default):
+            if name in accepts and not accepts[name](value) and not _is_unset(parameters[name], value):
                 raise wrong_type(name, parameters[name].annotation, value)
 
     return check

@@ -49,6 +49,9 @@ class Retry(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
             raise UsageError(f"attempts must be a positive integer, not {self.attempts!r}")
+        on: object = self.on
+        if isinstance(on, list | set | frozenset):
+            msgspec.structs.force_setattr(self, "on", tuple(on))
         try:
             isinstance(None, self.on)
         except TypeError:

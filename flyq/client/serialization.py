@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias, TypeVar
 
-from flyq.client.arguments import check_records
+from flyq.client.arguments import check_records, wrong_type
 from flyq.client.records import AnyRecord, ConsumerRecord
 from flyq.codecs import Codec
 from flyq.model.errors import InvalidRecord, UndecodableRecord, UsageError
@@ -21,6 +21,8 @@ _MAX_CAUSE = 500  # an exception may quote the whole value
 
 def _function(name: str, given: Any, method: str) -> Callable[[Any], Any] | None:
     function: Callable[[Any], Any] | None = getattr(given, method) if isinstance(given, Codec) else given
+    if function is not None and not callable(function):
+        raise wrong_type(name, "a codec or a function", function)
     if inspect.iscoroutinefunction(function):
         raise UsageError(f"{name} must be a plain function, not a coroutine function")
     if inspect.isfunction(given) and given.__module__ == Codec.__module__ and "." not in given.__qualname__:

@@ -20,7 +20,7 @@ from flyq.client.group.consumer import GroupConsumer
 from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
-from flyq.model.errors import ClientClosed, UsageError
+from flyq.model.errors import ClientClosed, FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
@@ -165,19 +165,25 @@ class Consumer(Generic[K, V]):
     @same_doc(AsyncConsumer.backwards)
     def backwards(self, count: int, *partitions: TopicPartition) -> Iterator[ConsumerRecord[K, V]]:
         inner = self._inner.backwards(count, *partitions)
+        errors: list[FlyqError] = []
 
         async def some() -> list[AnyRecord]:
             found: list[AnyRecord] = []
-            async for record in inner:
-                found.append(record)
-                if len(found) == _AT_ONCE:
-                    break
+            try:
+                async for record in inner:
+                    found.append(record)
+                    if len(found) == _AT_ONCE:
+                        break
+            except FlyqError as error:  # raised after the records that precede it
+                errors.append(error)
             return found
 
         self.start()
         try:
             while found := self._background.run(some):
                 yield from found
+            if errors:
+                raise errors.pop()
         finally:
             self._end(inner)
 

@@ -50,6 +50,8 @@ def wrong_calls(functions):
         for name, p in signature.parameters.items():
             if name.endswith(("_ms", "seconds", "timeout", "timestamp")):
                 assert "timedelta" in p.annotation or "datetime" in p.annotation, (function, name)
+            if name == "listener":  # only logs a warning
+                continue
             bound = signature.bind(**required)
             bound.arguments[name] = (object(),) if p.kind is p.VAR_POSITIONAL else object()
             yield name, function, bound
@@ -128,3 +130,21 @@ def test_common_substitutes_are_accepted(flyq_broker) -> None:
     with flyq.sync.connect({flyq_broker.bootstrap_servers}, user=None, token=None, request_timeout_ms=3e4) as client:
         client.admin.create_topics(iter(["t"]), raise_errors=1)
         assert client.consumer(partitions=[["t", 0]]).end_offsets([("t", 0)]) == {TP: 0}
+
+
+def test_arguments_that_earlier_versions_accepted(flyq_broker, caplog) -> None:
+    class Indexable:
+        def __getitem__(self, index):
+            return [b"v"][index]
+
+    flyq_broker.create_topic("t")
+    with flyq.sync.connect(flyq_broker.bootstrap_servers, token=False) as client:
+        assert client.producer().send_many("t", Indexable())[0].offset == 0
+        options = {"check_crcs": "1", "partitions": "", "max_poll_interval_ms": None, "auto_offset_reset": "earliest"}
+        assert client.consumer("t", **options).getone().value == b"v"
+        client.consumer("t", group_id="g", listener=Indexable())
+        assert "listener of type Indexable has none of the methods" in caplog.text
+        for name, value in {"max_poll_interval_ms": None, "value_deserializer": False, "pattern": False}.items():
+            with pytest.raises(flyq.errors.UsageError, match=name):
+                client.consumer(group_id="g", **{name: value})
+    assert flyq.Retry(on=[KeyError]).may_follow(1, KeyError())

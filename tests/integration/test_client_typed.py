@@ -145,3 +145,25 @@ def test_the_sync_client(flyq_broker) -> None:
             with pytest.raises(HandlerFailed, match="offset 5"):
                 consumer.run(records.append, ordering="partition")
         assert [record.value for record in records] == [0, 1, 3, 4]
+
+
+@pytest.mark.parametrize("group", [None, "g"])
+async def test_a_record_is_not_skipped_before_its_error_is_raised(client, group) -> None:
+    await write(client, [b"0", b"?", b"2", b"?"])
+    async with asyncio.timeout(30), client.consumer("t", group_id=group, **READ) as consumer:
+        for offset, reading in ((1, consumer.getone), (3, lambda: consumer.getmany(timeout_ms=20_000))):
+            assert await reading()
+            assert consumer.skip_corrupt() == {}
+            with pytest.raises(UndecodableRecord, match=f"offset {offset}"):
+                await reading()
+            assert consumer.skip_corrupt() == {TP: offset + 1}
+
+
+def test_sync_backwards_returns_the_records_before_an_error(flyq_broker) -> None:
+    flyq_broker.create_topic("t")
+    with flyq.sync.connect(flyq_broker.bootstrap_servers) as client:
+        client.producer().send_many("t", [b"?", b"1"])
+        records = client.consumer("t", **READ).backwards(2)
+        assert next(records).value == 1
+        with pytest.raises(UndecodableRecord, match="offset 0"):
+            next(records)

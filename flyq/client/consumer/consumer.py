@@ -64,6 +64,8 @@ class _Undecodable(NamedTuple):
     state: PartitionState
     generation: int
     error: UndecodableRecord
+    raised: bool = False
+    """Whether the application has seen the error. Until then, the record cannot be skipped."""
 
 
 class Consumer(Generic[K, V]):
@@ -411,7 +413,7 @@ class Consumer(Generic[K, V]):
         """
         fetcher = self._open_fetcher()
         skipped: dict[TopicPartition, int] = {}
-        if (failed := self._current_undecodable()) is not None:
+        if (failed := self._current_undecodable()) is not None and failed.raised:
             self._undecodable = None
             failed.state.position = failed.error.record.offset + 1
             if self._hand_out({failed.state.tp: [failed.error.record]}):  # a group commits it like a returned record
@@ -685,6 +687,7 @@ class Consumer(Generic[K, V]):
         except FlyqError:
             if not found.count:
                 raise
+            self._withhold_undecodable()
         finally:
             self._found = before
 
@@ -726,6 +729,7 @@ class Consumer(Generic[K, V]):
             fetcher = self._open_fetcher()
             self._raise_pending_error()
             if self._undecodable and (failed := self._current_undecodable()) and not failed.state.paused:
+                self._undecodable = failed._replace(raised=True)
                 raise failed.error.with_traceback(None)
             state = fetcher.state.next_ready()
             if state is None:
@@ -793,6 +797,10 @@ class Consumer(Generic[K, V]):
         if failed is None or failed.generation != failed.state.generation:
             return None
         return failed if failed.state.position == failed.error.record.offset else None
+
+    def _withhold_undecodable(self) -> None:
+        if self._undecodable is not None:
+            self._undecodable = self._undecodable._replace(raised=False)
 
     def _raise_pending_error(self) -> None:
         """Subclass hook: raise any error that must be reported before more records are returned."""

@@ -422,6 +422,7 @@ class GroupConsumer(Consumer[K, V]):
                     owned = session.assignments.by_tp.get(TopicPartition(error.record.topic, error.record.partition))
                     if owned is not None and session.may_hand_out(owned):
                         raise
+                    self._withhold_undecodable()
                 else:
                     if chunk is None:
                         return None
