@@ -89,7 +89,8 @@ def fitting(api: Api, message: Any, places: Sequence[int], answer: PartialRespon
         fits = sum(max(result.size, 0) for result in answer.results) == sum(map(len, answer.payload))
     if fits:
         return answer
-    return failed(api, message, places, NotAvailable(f"the response of broker {broker} does not match the request"))
+    error = NotAvailable(f"the response of broker {broker} does not match the request", {"outcome": "unknown"})
+    return failed(api, message, places, error)
 
 
 def merge(
