@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import ast
 import gc
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -17,6 +19,21 @@ settings.register_profile(
     "flyq", derandomize=not SEED, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("flyq")
+
+
+def _parse_without_gc(*args, _parse=ast.parse, **kwargs):
+    """A finalizer that logs a traceback reenters the parser, which then raises SystemError (CPython gh-106905)."""
+    enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return _parse(*args, **kwargs)
+    finally:
+        if enabled:
+            gc.enable()
+
+
+if sys.version_info < (3, 12):  # later versions collect only between bytecodes
+    ast.parse = _parse_without_gc
 
 
 def pytest_report_header() -> str:
