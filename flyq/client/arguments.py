@@ -1,7 +1,7 @@
 """Checks the arguments of public calls against their annotations, and converts durations and times.
 
 The checks accept the substitutes that programs rely on: any number for an int, a pair for a `TopicPartition`, any
-iterable for a sequence, anything with a truth value for a bool, and None, False or "" for a parameter whose default is
+iterable for a sequence, anything with a truth value for a bool, and an empty value for a parameter whose default is
 empty. Per-record calls do not use `checked`.
 """
 
@@ -32,7 +32,7 @@ _SUBSTITUTES: dict[Any, Any] = {
     bytes: (bytes, bytearray, memoryview),
 }
 _GROUP_INTERVALS = ("max_poll_interval_ms", "auto_commit_interval_ms")
-"""Ignored without a group, so they may be unset. With one, `GroupSettings` checks them."""
+"""Ignored without a group, so they may be None or unparsed text. With one, `GroupSettings` checks them."""
 
 
 def to_ms(duration: T | timedelta) -> T | int:
@@ -105,8 +105,9 @@ def _is_iterable(value: object) -> bool:
 
 
 def _is_unset(parameter: inspect.Parameter, value: object) -> bool:
-    is_empty = isinstance(value, bool | str | None) and not value
-    return is_empty and (not parameter.default or parameter.name in _GROUP_INTERVALS)
+    if parameter.name in _GROUP_INTERVALS:
+        return isinstance(value, str | None)
+    return not parameter.default and isinstance(value, int | str | bytes | tuple | list | dict | None) and not value
 
 
 def is_partition(value: object) -> bool:

@@ -50,8 +50,8 @@ class Retry(msgspec.Struct, frozen=True):
         if type(self.attempts) is not int or self.attempts < 1:
             raise UsageError(f"attempts must be a positive integer, not {self.attempts!r}")
         on: object = self.on
-        if isinstance(on, list | set | frozenset):
-            msgspec.structs.force_setattr(self, "on", tuple(on))
+        if isinstance(on, list | set | frozenset | None):
+            msgspec.structs.force_setattr(self, "on", (Exception,) if on is None else tuple(on))
         try:
             isinstance(None, self.on)
         except TypeError:

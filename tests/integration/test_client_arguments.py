@@ -138,13 +138,14 @@ def test_arguments_that_earlier_versions_accepted(flyq_broker, caplog) -> None:
             return [b"v"][index]
 
     flyq_broker.create_topic("t")
-    with flyq.sync.connect(flyq_broker.bootstrap_servers, token=False) as client:
+    with flyq.sync.connect(flyq_broker.bootstrap_servers, token=False, ssl={}) as client:
         assert client.producer().send_many("t", Indexable())[0].offset == 0
-        options = {"check_crcs": "1", "partitions": "", "max_poll_interval_ms": None, "auto_offset_reset": "earliest"}
+        options = {"check_crcs": "1", "partitions": "", "max_poll_interval_ms": "1", "auto_offset_reset": "earliest"}
         assert client.consumer("t", **options).getone().value == b"v"
         client.consumer("t", group_id="g", listener=Indexable())
         assert "listener of type Indexable has none of the methods" in caplog.text
         for name, value in {"max_poll_interval_ms": None, "value_deserializer": False, "pattern": False}.items():
             with pytest.raises(flyq.errors.UsageError, match=name):
                 client.consumer(group_id="g", **{name: value})
+    assert flyq.Retry(on=None) == flyq.Retry()
     assert flyq.Retry(on=[KeyError]).may_follow(1, KeyError())
