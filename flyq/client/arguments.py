@@ -120,7 +120,10 @@ def is_partition(value: object) -> bool:
 def _predicate(hint: Any) -> Callable[[Any], bool]:
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
-        options = [_predicate(argument) for argument in arguments]
+        # Beside str, as in `ssl`, a bool is told apart by its type.
+        options = [
+            _predicate(Literal[True] if argument is bool and str in arguments else argument) for argument in arguments
+        ]
         return lambda value: any(option(value) for option in options)
     if origin is Mapping:
         key, item = map(_predicate, arguments)

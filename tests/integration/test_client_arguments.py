@@ -147,5 +147,7 @@ def test_arguments_that_earlier_versions_accepted(flyq_broker, caplog) -> None:
         for name, value in {"max_poll_interval_ms": None, "value_deserializer": False, "pattern": False}.items():
             with pytest.raises(flyq.errors.UsageError, match=name):
                 client.consumer(group_id="g", **{name: value})
+    with pytest.raises(flyq.errors.UsageError, match="ssl must be"):
+        flyq.connect(flyq_broker.bootstrap_servers, ssl=("client.pem", "client.key"))
     assert flyq.Retry(on=None) == flyq.Retry()
     assert flyq.Retry(on=[KeyError]).may_follow(1, KeyError())
