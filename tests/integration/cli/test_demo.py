@@ -57,7 +57,7 @@ def test_whoever_ends_it_ends_all(number: int, code: int, tmp_path: Path) -> Non
         assert b"MB of Python below" in read_line(process.stdout)
         assert b"3 brokers serve at" in read_line(process.stdout)
         brokers = children_of(process.pid)
-        assert len(brokers) == 3
+        assert len(brokers) == 6  # each has a watchdog
         process.send_signal(number)
         process.communicate(timeout=60)
     finally:
@@ -89,7 +89,7 @@ async def test_a_broker_that_ends_by_itself_ends_the_work(tmp_path: Path) -> Non
             [broker] = [pid for pid in children_of(os.getpid()) if f"{tmp_path}/1/flyq.toml" in command_line(pid)]
             os.kill(broker, signal.SIGKILL)
             await cluster.guard(asyncio.sleep(3600))
-    assert "-- broker 1\n" in cluster.log_tails() and "ready" in cluster.log_tails()
+    assert "-- broker 1\n" in cluster.log_tails() and "serves 0 partitions" in cluster.log_tails()
 
 
 def command_line(pid: int) -> list[str]:

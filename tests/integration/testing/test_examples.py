@@ -42,7 +42,7 @@ def new_environment(directory):
 
 
 def wheel(source):
-    run(source, sys.executable, "-m", "build", "--no-isolation", "--wheel", CFLAGS="-O0 -g0")
+    run(source, sys.executable, "-m", "build", "--no-isolation", "--wheel", CFLAGS="--optimize=0 -g0")
     return next(source.glob("dist/*.whl"))
 
 
