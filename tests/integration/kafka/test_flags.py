@@ -69,11 +69,12 @@ def test_brokers_on_one_host_get_different_ports(tmp_path: Path) -> None:
     files = [ConfigFile.read(f"{tmp_path}/{number}/flyq.toml") for number in (1, 2, 3)]
     files[0].values["kafka.advertise"] = "first.example"
     voters, taken = files[0].config().cluster.members().values(), {}
-    files.append(derive_config(files[0], str(tmp_path), parse_broker("4@127.0.0.1:7471:7472:7473"), voters))
-    assert [file.config().kafka.port for file in files[:3]] == [9092, 9093, 9092]
+    assert [file.config().kafka.port for file in files] == [9092, 9093, 9092]
     for file in files:
         claim_ports(taken, file)
-    added = files[3].config().kafka
+    added = (
+        derive_config(files[0], str(tmp_path), parse_broker("4@127.0.0.1:7471:7472:7473"), voters, taken).config().kafka
+    )
     assert (added.enabled, added.port, added.advertise) == (True, 9094, "")
     for ports in ([7172], [65_535], [0], [1, 2], [9092] * 3):
         with pytest.raises(UsageError):
