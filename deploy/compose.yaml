@@ -6,7 +6,8 @@
 #   docker compose -f deploy/compose.yaml up -d
 #   flyq admin cluster health --config flyq-client/client.toml
 #
-# flyq-client/client.toml contains the admin password. Local clients connect to localhost:7171, :7271 and :7371.
+# flyq-client/client.toml contains the admin password, and authority.key renews certificates: keep both private.
+# Local clients connect to localhost:7171, :7271 and :7371.
 # For remote clients or other containers, set FLYQ_ADVERTISE=this-machine.example for both init and up.
 # To accept Kafka clients, add -f deploy/compose.kafka.yaml to up.
 # FLYQ_CLIENT overrides ./flyq-client, and FLYQ_IMAGE overrides the image.
@@ -34,7 +35,8 @@ services:
         --brokers 1@node-1:7171:7172:7173,2@node-2:7271:7172:7173,3@node-3:7371:7172:7173 --format json >/dev/null &&
         for n in 1 2 3; do cp -a "/tmp/new/$$n/." "/nodes/$$n/" && chown -R 10001:10001 "/nodes/$$n" || exit 1; done &&
         sed "s/node-[123]:/$$ADVERTISE:/g" /tmp/new/client.toml >/client/client.toml &&
-        cp /tmp/new/authority.pem /client && chmod 600 /client/client.toml && chown --reference=/client /client/* &&
+        cp /tmp/new/authority.pem /tmp/new/authority.key /client &&
+        chmod 600 /client/client.toml /client/authority.key && chown --reference=/client /client/* &&
         echo "the cluster is made"
     environment:
       ADVERTISE: ${FLYQ_ADVERTISE:-localhost}

@@ -18,6 +18,7 @@ from testcontainers.core.config import ConnectionMode
 from testcontainers.core.docker_client import DockerClient
 
 from flyq import sync
+from flyq.app.config import load_settings
 from flyq.cli.demo import __main__
 from flyq.cli.demo.files import source_files
 from flyq.testing.container import FlyqContainer
@@ -98,6 +99,30 @@ async def test_it_serves_and_is_made_only_once(deployed: Deployed) -> None:
     again = deployed.compose.make()
     assert again.returncode == 1
     assert "node 1 is configured already; nothing was changed" in again.stderr.splitlines()
+
+
+def test_a_kafka_client_reaches_every_broker(deployed: Deployed) -> None:
+    assert until_healthy(deployed).returncode == 0
+    flyq(deployed, "admin", "topics", "create", "from-kafka", "-p", "3")
+    access = load_settings(str(deployed.client_file), {}, {}).section("client")
+    settings = {
+        "bootstrap.servers": "localhost:9092",
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": access.authority,
+        "sasl.mechanism": "SCRAM-SHA-256",
+        "sasl.username": access.user,
+        "sasl.password": access.password,
+        "enable.idempotence": True,
+    }
+    with confluent_kafka.Producer(settings) as producer:
+        for partition in range(3):
+            producer.produce("from-kafka", b"v", partition=partition)
+        assert producer.flush(60) == 0
+    assert flyq(deployed, "consume", "from-kafka", "-o", "start", "-e") == b"v\n" * 3
+
+
+def test_the_ca_key_is_kept_private(deployed: Deployed) -> None:
+    assert deployed.client_file.with_name("authority.key").stat().st_mode & 0o777 == 0o600
 
 
 async def test_a_broker_has_no_rights_and_writes_nowhere_else(deployed: Deployed) -> None:

@@ -29,7 +29,7 @@ class Compose(DockerCompose):
 
     @cached_property
     def compose_command_property(self) -> list[str]:
-        return ["docker-compose", "-f", "compose.yaml"]
+        return ["docker-compose", "-f", "compose.yaml", "-f", "compose.kafka.yaml"]
 
     def make(self) -> subprocess.CompletedProcess[str]:
         """`init`: identity, certificates and configuration."""
