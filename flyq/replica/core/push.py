@@ -244,6 +244,8 @@ class Pusher:
         if progress.copy is not None and sender not in self._members:
             progress.copy.acknowledged(end - progress.matched, now.seconds)
         if ack.round == progress.round or progress.matched >= progress.base:  # or it was asked again before it answered
+            if progress.probing:
+                progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
             progress.probing = progress.waiting = False
         return True
 

@@ -20,7 +20,7 @@ from flyq.model.errors import (
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.engine import ReplicationEngine
-from flyq.replica.core.messages import DIVERGED, GAP, PeerFrame, pushed_batches
+from flyq.replica.core.messages import DIVERGED, GAP, NOT_READY, PeerFrame, pushed_batches
 from flyq.replica.core.outputs import FlushAll, MarkDamaged, SetAside, Sync
 from flyq.replica.core.progress import WATERMARK_SECONDS
 from flyq.storage.producers.snapshot import decode_snapshot
@@ -474,3 +474,13 @@ def test_what_a_follower_was_sent_before_it_took_part_is_sent_again_at_its_first
         engine.received(PeerFrame(2, 1, seq, 0), bench.now)
         bench.settle()
         assert len(bench.pushes(2)) == sent_again
+
+
+def test_an_acknowledgement_ends_the_backoff_after_not_ready() -> None:
+    bench = Bench(1)
+    [probe] = bench.pushes(2)
+    bench.ack(2, -1, code=NOT_READY, round=probe.round)
+    bench.ack(2, 0, round=probe.round)
+    bench.produce("a")
+    bench.run()
+    assert any(len(push.data) for push in bench.pushes(2))
