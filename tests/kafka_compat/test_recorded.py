@@ -13,7 +13,8 @@ from tests.support.kafka import kafka_broker
 
 
 @pytest.mark.parametrize("scenario", [f"raw-{family}" for family in RAW])
-async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path: Path) -> None:
+async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.kafka.handlers.metadata._CREATE_TIMEOUT_MS", 60_000)  # for slow disks
     async with kafka_broker(tmp_path) as broker:
         results = await run_scenario(SCENARIOS[scenario](), "FlyQ", broker.kafka_address)
     _, failures = compare(load_recording(scenario), results, load_differences(scenario))

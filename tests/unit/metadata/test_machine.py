@@ -157,7 +157,7 @@ def test_a_broker_without_memory_does_not_refuse_what_the_others_apply(monkeypat
         def __init__(self, *_: object, **__: object) -> None:
             pass
 
-        def decode(self) -> None:
+        def decode(self, **_: object) -> None:
             raise MemoryError
 
     monkeypatch.setattr(cbor, "CBORDecoder", Starved)
