@@ -17,7 +17,7 @@ import pytest
 from testcontainers.core.config import ConnectionMode
 from testcontainers.core.docker_client import DockerClient
 
-from flyq import sync
+from flyq import connect
 from flyq.app.config import load_settings
 from flyq.cli.demo import __main__
 from flyq.cli.demo.files import source_files
@@ -148,19 +148,19 @@ async def test_the_demos_job_while_containers_are(
 
 
 @pytest.mark.usefixtures("deployed")  # for its engine and image
-def test_the_testcontainers_class(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_testcontainers_class(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("testcontainers.core.config.testcontainers_config.tc_host_override", "127.0.0.1")
     monkeypatch.setattr(DockerClient, "get_connection_mode", lambda _: ConnectionMode.docker_host)
     with FlyqContainer(IMAGE, {"kafka.num_partitions": 2}) as container:
         with confluent_kafka.Producer({"bootstrap.servers": container.kafka_bootstrap_servers}) as producer:
             producer.produce("t", b"v", b"k", partition=1)
             assert producer.flush(30) == 0
-        with (
-            sync.timeout(30),
-            sync.connect(container.bootstrap_servers) as client,
+        async with (
+            asyncio.timeout(30),
+            connect(container.bootstrap_servers) as client,
             client.consumer("t", auto_offset_reset="earliest") as consumer,
         ):
-            record = consumer.getone()
+            record = await consumer.getone()
     assert (record.partition, record.key, record.value) == (1, b"k", b"v")
 
 

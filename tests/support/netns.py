@@ -12,6 +12,7 @@ import ctypes
 import itertools
 import os
 import subprocess
+import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import TracebackType
@@ -38,6 +39,7 @@ def inside(namespace: str) -> Iterator[None]:
     """Sockets that this thread makes, and those of threads and processes that it starts, belong to this network
     namespace (a file of /proc or /run/netns)."""
     libc = ctypes.CDLL(None, use_errno=True)
+    before = set(threading.enumerate())
     with open("/proc/thread-self/ns/net") as own, open(namespace) as other:
         if libc.setns(other.fileno(), _CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), "setns")
@@ -46,6 +48,8 @@ def inside(namespace: str) -> Iterator[None]:
         finally:
             if libc.setns(own.fileno(), _CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), "setns")
+    started = {thread.name for thread in set(threading.enumerate()) - before}
+    assert "flyq-sync" not in started, "flyq.sync's thread stays in this namespace; use the asyncio client here"
 
 
 class Network:

@@ -179,7 +179,13 @@ async def test_waiting_fetches_do_not_delay_the_stop(rig: Any) -> None:
     assert (result.error, records) == (0, [])
 
 
-async def test_nothing_is_left_behind(rig: Any) -> None:
+@pytest.fixture
+def others() -> set[threading.Thread]:
+    """The threads that earlier tests' session fixtures keep running. Request it before `rig`."""
+    return set(threading.enumerate())
+
+
+async def test_nothing_is_left_behind(others: set[threading.Thread], rig: Any) -> None:
     await rig.create("orders")
     await rig.produce("orders", b"x")
     await rig.http("/metrics")
@@ -190,7 +196,7 @@ async def test_nothing_is_left_behind(rig: Any) -> None:
     await asyncio.sleep(0)
     gc.collect()
     assert asyncio.all_tasks() == {asyncio.current_task()}
-    left = [thread.name for thread in threading.enumerate() if thread.name.startswith("flyq")]
+    left = [thread.name for thread in set(threading.enumerate()) - others if thread.name.startswith("flyq")]
     assert left == []
 
 

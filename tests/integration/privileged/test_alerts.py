@@ -58,8 +58,8 @@ CASES = [
     above_zero("FlyqHealthProblem", 5, 'flyq_health_problems{code="clock"}'),
     above_zero("FlyqPartitionsLeaderless", 0.5, "flyq_partitions_leaderless"),
     above_zero("FlyqPartitionsUnderMinIsr", 0.5, "flyq_partitions_under_min_isr"),
-    above_zero("FlyqReassignmentStuck", 10, "flyq_reassignments_stuck"),
     above_zero("FlyqPartitionsUnderReplicated", 1, "flyq_partitions_under_replicated"),
+    above_zero("FlyqReassignmentStuck", 10, "flyq_reassignments_stuck"),
     Case("FlyqCorruptBatches", 0.25, {"flyq_corrupt_batches_total": (0, 1)}, {"flyq_corrupt_batches_total": (7, 0)}),
     Case(
         "FlyqDamagedCopies", 0.25,
