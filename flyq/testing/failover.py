@@ -6,13 +6,14 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from datetime import timedelta
 from typing import Any
 
 from flyq.client.api import Client
 from flyq.host.temporary import temporary_directory
 from flyq.model.errors import FlyqError, UnknownPartition, UsageError
 from flyq.testing.cluster import LocalCluster
-from flyq.testing.helpers import TIMEOUT_SECONDS, AsyncHelpers, Helpers, Pending, blocking
+from flyq.testing.helpers import TIMEOUT_SECONDS, AsyncHelpers, Helpers, Pending, blocking, require_name
 from flyq.testing.loop_thread import LoopThread
 from flyq.testing.settings import as_environment, broker_settings
 
@@ -29,7 +30,7 @@ class AsyncClusterHelpers(AsyncHelpers):
         self._thread = thread
         self._cluster: LocalCluster | None = None
 
-    async def leader(self, topic: str, partition: int = 0, *, timeout: float = TIMEOUT_SECONDS) -> int:
+    async def leader(self, topic: str, partition: int = 0, *, timeout: float | timedelta = TIMEOUT_SECONDS) -> int:
         """Wait until a partition has a leader that is neither killed nor paused.
 
         Args:
@@ -44,6 +45,7 @@ class AsyncClusterHelpers(AsyncHelpers):
             TimeoutError: No running broker became the leader.
             UnknownPartition: The partition does not exist.
         """
+        require_name("topic", topic)
 
         async def check(client: Client) -> int | None:
             for state in await client.admin.describe_partitions([topic]):

@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
+from datetime import timedelta
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from flyq.client.admin.admin import Admin
 from flyq.client.api import Client, connect
+from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
@@ -47,6 +49,7 @@ class AsyncHelpers:
         Raises:
             TopicExists: The topic already exists.
         """
+        require_name("name", name)
         async with self._connect() as client:
             await client.admin.create_topics({name: {"num_partitions": partitions, "configs": configs or {}}})
 
@@ -65,7 +68,7 @@ class AsyncHelpers:
             return await producer.send_and_wait(topic, value, **options)
 
     async def read_records(
-        self, topic: str, count: int = 0, *, timeout: float = TIMEOUT_SECONDS
+        self, topic: str, count: int = 0, *, timeout: float | timedelta = TIMEOUT_SECONDS
     ) -> list[ConsumerRecord]:
         """Read a whole topic, without joining a group.
 
@@ -82,6 +85,7 @@ class AsyncHelpers:
             UnknownTopic: The topic does not exist and `count` is 0.
             UsageError: `count` is not a non-negative integer.
         """
+        require_name("topic", topic)
         if not isinstance(count, int) or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
         found: dict[TopicPartition, list[ConsumerRecord]] = {}
@@ -101,7 +105,7 @@ class AsyncHelpers:
 
         return await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
 
-    async def wait_for_group(self, group: str, *topics: str, timeout: float = TIMEOUT_SECONDS) -> None:
+    async def wait_for_group(self, group: str, *topics: str, timeout: float | timedelta = TIMEOUT_SECONDS) -> None:
         """Wait until a native or Kafka consumer group has committed every record.
 
         Args:
@@ -128,9 +132,14 @@ class AsyncHelpers:
             yield client
 
     async def _wait(
-        self, goal: str, check: Callable[[Client], Coroutine[Any, Any, T]], timeout: float, address: str = ""
+        self,
+        goal: str,
+        check: Callable[[Client], Coroutine[Any, Any, T]],
+        timeout: float | timedelta,
+        address: str = "",
     ) -> T:
         """Repeat `check` while it raises `Pending` or a transient error."""
+        timeout = to_seconds(timeout)
         if not isinstance(timeout, int | float) or not timeout >= 0:
             raise UsageError(f"timeout must be a non-negative number of seconds, not {timeout!r}")
         loop = asyncio.get_running_loop()
@@ -155,6 +164,12 @@ class AsyncHelpers:
                     await asyncio.sleep(_POLL_SECONDS)
         __tracebackhide__ = True
         raise TimeoutError(f"timed out after {timeout:g} s waiting for {goal}: {observed}")
+
+
+def require_name(parameter: str, value: object) -> None:
+    """Raise `UsageError` unless `value` is a string."""
+    if not isinstance(value, str):
+        raise wrong_type(parameter, "str", value)
 
 
 async def _require_topics(admin: Admin, topics: Sequence[str]) -> None:

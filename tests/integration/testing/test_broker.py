@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
+from datetime import timedelta
 
 import confluent_kafka
 import pytest
@@ -80,6 +81,12 @@ def test_mistakes():
     with FlyqBroker() as broker:
         with pytest.raises(UsageError, match="already running"), broker:
             pass
+        with pytest.raises(UsageError, match="name must be str"):
+            broker.create_topic(["t"])
+        with pytest.raises(UsageError, match="topic must be str"):
+            broker.read_records(["t"])
+        with pytest.raises(TimeoutError, match=r"after 0\.01 s"):
+            broker.wait_for_group("g", timeout=timedelta(milliseconds=10))
         with pytest.raises(UsageError, match="count"):
             broker.read_records("t", -1)
         with pytest.raises(UsageError, match="topics"):
