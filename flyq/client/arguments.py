@@ -79,6 +79,8 @@ def check_records(records: object) -> None:
     """Check the argument of `send_many`, without looking at each record."""
     if not _is_iterable(records):
         raise wrong_type("records", "a list of records", records)
+    if isinstance(records, Mapping):  # not an error, because released versions accept it
+        log.warning("send_many was given a dict and sends only its keys, as values; pass list(records.items())")
 
 
 def check_destination(topic: object, partition: object) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
 from flyq.client.arguments import check_records, wrong_type
@@ -63,6 +63,8 @@ class RecordSerializer:
 
     def many(self, records: Iterable[Any]) -> list[Any]:
         """Serialize the argument of `send_many`. A record that fails is replaced by its error."""
+        if isinstance(records, Mapping):  # iterating would send its keys and drop its values
+            raise wrong_type("records", "a list of values or of (key, value) pairs", records)
         check_records(records)
         return [self._one(record) for record in records]
 

@@ -126,6 +126,17 @@ def test_retry_backoff() -> None:
             flyq.Retry(backoff=wrong)
 
 
+def test_dicts_of_the_wrong_shape(flyq_broker, caplog) -> None:
+    flyq_broker.create_topic("t")
+    with flyq.sync.connect(flyq_broker.bootstrap_servers) as client:
+        with pytest.raises(flyq.errors.UsageError, match=r"topics\['u'\] must be a dict"):
+            client.admin.create_topics({"u": 3})
+        with pytest.raises(flyq.errors.UsageError, match="records must be a list"):
+            client.producer(value_serializer=flyq.codecs.json()).send_many("t", {"k": "v"})
+        assert client.producer().send_many("t", {b"k": b"v"})[0].offset == 0
+        assert "sends only its keys" in caplog.text
+
+
 def test_common_substitutes_are_accepted(flyq_broker) -> None:
     with flyq.sync.connect({flyq_broker.bootstrap_servers}, user=None, token=None, request_timeout_ms=3e4) as client:
         client.admin.create_topics(iter(["t"]), raise_errors=1)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
-from flyq.client.arguments import to_ms
+from flyq.client.arguments import to_ms, wrong_type
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error, list_offsets
 from flyq.model.errors import FlyqError, UsageError, error_from_code
@@ -191,6 +191,8 @@ def _names(topics: Iterable[str]) -> list[str]:
 
 
 def _known_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
+    if not hasattr(spec, "items"):
+        raise wrong_type(f"topics[{name!r}]", 'a dict such as {"num_partitions": 3}', spec)
     for key in spec:
         if key not in known:
             raise UsageError(f"topic {name!r}: unknown option {key!r}{did_you_mean(str(key), known)}")
