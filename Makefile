@@ -114,9 +114,9 @@ soak: $(VENV)/.installed-test
 $(VENV)/bin/python:
 	@python=$$($(FIND_PYTHON)); \
 	if [ -z "$$python" ]; then \
-		echo "FlyQ needs Python 3.11 or newer with venv and ensurepip; install it, or say make PYTHON=/path/to/python" >&2; exit 1; \
+		echo "FlyQ needs Python 3.11 or newer with venv and ensurepip; install it, or run make PYTHON=/path/to/python" >&2; exit 1; \
 	fi; \
-	echo "making $(VENV) with $$python"; \
+	echo "creating $(VENV) with $$python"; \
 	"$$python" -m venv $(VENV)
 
 $(VENV)/.installed-demo: $(BUILD_INPUTS) | $(VENV)/bin/python

@@ -29,7 +29,7 @@ services:
     command:
       - >
         for n in 1 2 3; do
-        if [ -e "/nodes/$$n/flyq.toml" ]; then echo "node $$n is configured already; nothing was changed" >&2; exit 1; fi;
+        if [ -e "/nodes/$$n/flyq.toml" ]; then echo "node $$n is already configured; nothing was changed" >&2; exit 1; fi;
         done;
         flyq admin cluster init --dir /tmp/new --name "$$ADVERTISE"
         --brokers 1@node-1:7171:7172:7173,2@node-2:7271:7172:7173,3@node-3:7371:7172:7173 --format json >/dev/null &&
@@ -37,7 +37,7 @@ services:
         sed "s/node-[123]:/$$ADVERTISE:/g" /tmp/new/client.toml >/client/client.toml &&
         cp /tmp/new/authority.pem /tmp/new/authority.key /client &&
         chmod 600 /client/client.toml /client/authority.key && chown --reference=/client /client/* &&
-        echo "the cluster is made"
+        echo "the cluster was created"
     environment:
       ADVERTISE: ${FLYQ_ADVERTISE:-localhost}
     volumes:

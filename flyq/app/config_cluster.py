@@ -155,8 +155,8 @@ def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member], 
         )
     if parse_identity(str(Identity(cluster_id, broker_id))) is None:
         raise ConfigError(
-            f"broker.cluster_id {cluster_id!r} cannot be used: at most 64 letters, digits, dots, tildes, dashes and "
-            "underscores"
+            f"broker.cluster_id {cluster_id!r} cannot be used: it can have at most 64 letters, digits, dots, tildes, "
+            "dashes and underscores"
         )
 
 

@@ -26,7 +26,7 @@ async def call(function: Callable[..., Any], *args: Any) -> bool:
         task = asyncio.current_task()
         if task is None or task.cancelling():
             raise
-        raise RuntimeError("something that it waited for was cancelled") from error
+        raise RuntimeError("an operation that the callback awaited was cancelled") from error
     return False
 
 
@@ -42,7 +42,7 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
     if isinstance(outcome, Exception) and not isinstance(outcome, StopIteration):
         raise outcome
     if isinstance(outcome, BaseException):  # SystemExit would stop the event loop
-        raise RuntimeError(f"a worker thread's call ended by {outcome!r}") from outcome
+        raise RuntimeError(f"a call in a worker thread raised {outcome!r}") from outcome
     if outcome is not None:
         await outcome  # a wrapper around a coroutine function has not done its work yet
 

@@ -62,7 +62,7 @@ def deployed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
         with engine.entered():
             compose = Compose(DEPLOY, wait=False)
             made = compose.make()
-            assert (made.returncode, made.stdout) == (0, "the cluster is made\n"), made.stderr
+            assert (made.returncode, made.stdout) == (0, "the cluster was created\n"), made.stderr
             compose.start()
             yield Deployed(compose, folder / "client.toml")
 
@@ -98,7 +98,7 @@ async def test_it_serves_and_is_made_only_once(deployed: Deployed) -> None:
     assert flyq(deployed, "consume", "numbers", "-o", "start", "-e") == lines
     again = deployed.compose.make()
     assert again.returncode == 1
-    assert "node 1 is configured already; nothing was changed" in again.stderr.splitlines()
+    assert "node 1 is already configured; nothing was changed" in again.stderr.splitlines()
 
 
 def test_a_kafka_client_reaches_every_broker(deployed: Deployed) -> None:

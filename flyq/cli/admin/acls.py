@@ -203,9 +203,9 @@ def _change(target: Target, add: Sequence[Acl], remove: Sequence[Acl], form: str
     if form == JSON:
         emit_json({"added": added, "removed": removed})
     elif add:
-        print(f"{added} rules {would}added, {len(add) - added} were there")
+        print(f"{added} ACLs {would}added, {len(add) - added} already existed")
     else:
-        print(f"{removed} rules {would}deleted, {len(remove) - removed} were not there")
+        print(f"{removed} ACLs {would}deleted, {len(remove) - removed} did not exist")
     return 0
 
 

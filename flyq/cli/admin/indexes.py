@@ -164,7 +164,7 @@ def verify(
     if form == JSON or rows:
         emit(form, document, rows, GAP_COLUMNS)
     else:
-        print(f"{len(checks)} indexes checked: every one is right")
+        print(f"{len(checks)} indexes checked: all are valid")
     return UNHEALTHY if rows else OK
 
 

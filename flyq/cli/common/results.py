@@ -9,6 +9,14 @@ from flyq.cli.common.exit_codes import exit_code_of_many
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.model.errors import FlyqError
 
+_AS_TEXT = {
+    "cut": "records deleted",
+    "would be cut": "records would be deleted",
+    "not there": "does not exist",
+    "on its way out": "removal requested",
+}
+"""Results whose JSON value is kept because scripts compare it."""
+
 
 def error_document(error: FlyqError | None) -> dict[str, Any] | None:
     """`{"code", "name", "message"}`, None for no error."""
@@ -42,7 +50,7 @@ class Results:
         else:
             for row in self.rows:
                 if row["error"] is None:
-                    print(f"{row['name']}: {row['result']}{_facts(row)}")
+                    print(f"{row['name']}: {_AS_TEXT.get(row['result'], row['result'])}{_facts(row)}")
         return self.finish_quietly()
 
     def finish_quietly(self) -> int:

@@ -45,6 +45,6 @@ async def find_partitions(
         there = sorted(part.partition for part in topic.partitions)
         missing = sorted(set(numbers or ()) - set(there))
         if missing:
-            raise UnknownPartition(f"{name} has the partitions 0 to {len(there) - 1}, not {missing[0]}")
+            raise UnknownPartition(f"{name} has partitions 0 to {len(there) - 1}, not {missing[0]}")
         found += [TopicPartition(name, number) for number in (there if numbers is None else numbers)]
     return found

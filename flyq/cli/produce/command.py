@@ -228,7 +228,7 @@ async def _check_partition(client: Client, topic: str, partition: int) -> None:
     """Raises `UnknownTopic`, `UnknownPartition`."""
     count = len((await client.admin.describe_topics([topic]))[topic].partitions)
     if partition >= count:
-        raise UnknownPartition(f"{topic} has the partitions 0 to {count - 1}, not {partition}")
+        raise UnknownPartition(f"{topic} has partitions 0 to {count - 1}, not {partition}")
 
 
 async def ensure_topic(client: Client, topic: str, partitions: int) -> None:

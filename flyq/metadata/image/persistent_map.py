@@ -77,7 +77,7 @@ class PersistentMap(Generic[K, V]):
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
-        return f"Buckets({dict(self.items())!r})"
+        return f"PersistentMap({dict(self.items())!r})"
 
     def changed(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
         """This map with `changes`; None takes a key away. Costs the dictionaries that are touched."""

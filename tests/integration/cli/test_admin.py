@@ -51,7 +51,7 @@ def test_a_topics_life(flyq: Flyq, topic: str) -> None:
     assert flyq("admin", "topics", "delete", name).code == 2  # nobody there to ask
     assert flyq("admin", "topics", "delete", name, "-y").out == f"{name}: deleted\n".encode()
     assert flyq("admin", "topics", "delete", name, "-y").code == 4
-    assert flyq("admin", "topics", "delete", name, "-y", "--if-exists").out == f"{name}: not there\n".encode()
+    assert flyq("admin", "topics", "delete", name, "-y", "--if-exists").out == f"{name}: does not exist\n".encode()
 
 
 def test_partly_failed(flyq: Flyq, topic: str) -> None:
@@ -132,6 +132,8 @@ def test_deleting_records(flyq: Flyq, topic: str) -> None:
     flyq("produce", topic, "x", "-n", 10, "-p", 0)
     cut = ("admin", "partitions", "delete-records", topic, "-p", 0)
     assert flyq(*cut, "-o", 4, "--dry-run").code == 0
+    assert b": records would be deleted" in flyq(*cut, "-o", 4, "--dry-run").out
+    assert b'"would be cut"' in flyq(*cut, "-o", 4, "--dry-run", "--format", "json").out
     assert flyq("consume", topic, "-o", "start", "-e").out.count(b"\n") == 10
     assert flyq(*cut, "-o", 4, "-y").code == 0
     assert flyq("consume", topic, "-o", "start", "-e").out.count(b"\n") == 6

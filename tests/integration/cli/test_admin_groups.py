@@ -151,7 +151,8 @@ def test_groups_that_are_not_there(flyq: Flyq, filled: str, group: str) -> None:
     some = document(flyq, "describe", group, "missing-group", code=3)
     assert [g["group"] for g in some["groups"]] == [group]
     assert [(e["name"], e["error"]["name"]) for e in some["errors"]] == [("missing-group", "UnknownGroup")]
-    assert flyq("admin", "groups", "delete", "missing-group", "-y", "--if-exists").out == b"missing-group: not there\n"
+    ignored = flyq("admin", "groups", "delete", "missing-group", "-y", "--if-exists")
+    assert ignored.out == b"missing-group: does not exist\n"
     assert flyq("admin", "groups", "describe", "-r", "missing-.*").code == 4
     assert document(flyq, "list", "-r", "missing-.*") == {"groups": [], "errors": []}
 
@@ -209,7 +210,7 @@ def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str
     assert flyq("admin", "groups", "remove-members", group, "-y").code == 2
     assert flyq("admin", "groups", "remove-members", "missing-group", "--all", "-y").code == 4
     removed = flyq("admin", "groups", "remove-members", group, member, "-y")
-    assert removed.out == f"{member}: on its way out\n".encode()
+    assert removed.out == f"{member}: removal requested\n".encode()
 
     def joined_again() -> bool:
         members = {m["instance"]: m["member"] for m in described(flyq, group)["members"]}

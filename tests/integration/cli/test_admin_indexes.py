@@ -82,7 +82,7 @@ def is_told_alike_everywhere(flyq: Flyq, topic: str) -> None:
 
 
 def test_verify_and_rebuild(flyq: Flyq, filled: str) -> None:
-    assert flyq("admin", "indexes", "verify", filled).out == b"3 indexes checked: every one is right\n"
+    assert flyq("admin", "indexes", "verify", filled).out == b"3 indexes checked: all are valid\n"
     looked = flyq("admin", "indexes", "rebuild", filled, "-p", 0, "--dry-run")
     segments = document(flyq, "list", filled, "-p", 0)["indexes"][0]["segments"]
     assert looked.out == f"{filled}-0@1: would be rebuilt (segments {segments - 1}, secondary 0)\n".encode()
@@ -149,7 +149,7 @@ def test_secondary_indexes_are_shown(flyq: Flyq, looked_up: str) -> None:
 
 def test_secondary_indexes_are_checked_and_built_anew(flyq: Flyq, looked_up: str) -> None:
     before = indexed(flyq, looked_up)
-    assert flyq("admin", "indexes", "verify", looked_up).out == b"9 indexes checked: every one is right\n"
+    assert flyq("admin", "indexes", "verify", looked_up).out == b"9 indexes checked: all are valid\n"
     looked = flyq("admin", "indexes", "rebuild", looked_up, "-p", 0, "-i", "json:user.id", "--dry-run")
     assert looked.out == f"{looked_up}-0@1: would be rebuilt (segments 0, secondary 1)\n".encode()
     done = document(flyq, "rebuild", looked_up, "-p", 0, "-i", "json:user.id", "--wait", "-y")["results"]

@@ -99,13 +99,13 @@ def test_tokens_that_nobody_meant(flyq: Flyq, user: str, option: tuple[str, str]
 def test_rules(flyq: Flyq, user: str, topic: str) -> None:
     principal = f"User:{user}"
     rule = (principal, "-o", "read", "-o", "describe", "--topic", f"{topic}*", "--group", "a b\\xff")
-    assert flyq("admin", "acls", "create", *rule).out == b"4 rules added, 0 were there\n"
+    assert flyq("admin", "acls", "create", *rule).out == b"4 ACLs added, 0 already existed\n"
     found = [row for row in rows(flyq, "acls") if row["principal"] == principal]
     assert {(row["operation"], row["name"]) for row in found} == {
         (operation, name) for operation in ("describe", "read") for name in (f"{topic}*", "a\\x20b\\xff")
     }
     assert b"all operations are allowed" in flyq("admin", "acls", "list", principal).out
-    assert flyq("admin", "acls", "delete", *rule, "-y").out == b"4 rules deleted, 0 were not there\n"
+    assert flyq("admin", "acls", "delete", *rule, "-y").out == b"4 ACLs deleted, 0 did not exist\n"
     assert flyq("admin", "acls", "create", principal, "-o", "read").code == 2
     assert (
         "write does not apply to group" in flyq("admin", "acls", "create", principal, "-o", "write", "--group", "g").err
@@ -130,8 +130,8 @@ def test_dry_runs_say_what_would_be_and_change_nothing(flyq: Flyq, user: str) ->
         (("tokens", "create", user), f"{user}: a token would be created"),
         (("tokens", "alter", token_id, "--note", "x"), f"{token_id}: would be changed"),
         (("tokens", "delete", token_id), f"{token_id}: would be deleted"),
-        (("acls", "create", *rule, "-o", "write"), "1 rules would be added, 1 were there"),
-        (("acls", "delete", *rule, "-o", "write"), "1 rules would be deleted, 1 were not there"),
+        (("acls", "create", *rule, "-o", "write"), "1 ACLs would be added, 1 already existed"),
+        (("acls", "delete", *rule, "-o", "write"), "1 ACLs would be deleted, 1 did not exist"),
         (("acls", "enforce", "off"), "rules: would be not enforced"),
         (("quotas", "alter", subject, "-l", "groups=7"), f"{subject}: would have connections=5, groups=7"),
         (("quotas", "delete", subject), f"{subject}: would have no limits"),
