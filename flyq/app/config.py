@@ -7,7 +7,9 @@ value for `flyq config show`.
 from __future__ import annotations
 
 import os
+import re
 import tomllib
+import unicodedata
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -387,15 +389,31 @@ def read_toml(path: str) -> list[tuple[str, object]]:
 def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
     """The settings in the bytes of the file `path`. Raises `ConfigError`."""
     try:
-        document = tomllib.loads(decode_text(data, f"configuration file {path}"))
+        content = decode_text(data, f"configuration file {path}")
+        document = tomllib.loads(content)
         repr(document)  # a hexadecimal integer of any size parses, but cannot be converted to text
     except UsageError as error:
         raise ConfigError(error.message) from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise ConfigError(f"configuration file {path} is not valid TOML: {error}") from None
+        cause = f"{error}{_lookalike(content, str(error))}"
+        raise ConfigError(f"configuration file {path} is not valid TOML: {cause}") from None
     except ValueError:
         raise ConfigError(f"configuration file {path} is not valid TOML: an integer has too many digits") from None
     return list(_flatten(path, document))
+
+
+def _lookalike(content: str, error: str) -> str:
+    """Name the character at a TOML error if it only looks like valid syntax, as text pasted from a web page can."""
+    place = re.search(r"\(at line (\d+), column (\d+)\)\Z", error)
+    if place is None:
+        return ""
+    line, column = map(int, place.groups())
+    character = content.split("\n")[line - 1].removesuffix("\r")[column - 1 : column]
+    if character == "\r":
+        return "; lines must end with LF or CRLF, not with CR alone"
+    if not character.isascii() and unicodedata.category(character) in ("Zs", "Cf", "Pi", "Pf"):
+        return f"; it has a {unicodedata.name(character).lower()} there, so retype the line"
+    return ""
 
 
 def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, object]]:

@@ -68,7 +68,7 @@ def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple
                     if name not in columns or filled.count(name) > 1:
                         raise UsageError(f"{expected}; the column {name[:100]!r} is unknown or repeated")
                 return delimiter, line, names
-            if index == 0 and len(filled) == len(required) and filled[-1].isdigit():
+            if index == 0 and len(filled) == len(required) and filled[-1][0].isdigit():
                 return delimiter, 0, list(required)
             if len(filled) >= len(required):
                 break  # data, which must not be skipped as a title

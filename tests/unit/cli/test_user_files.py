@@ -8,9 +8,12 @@ from pathlib import Path
 import pytest
 
 from flyq.app.config import load_settings, parse_toml
+from flyq.cli.admin.groups import command as groups_command
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, parse_offsets
 from flyq.cli.admin.users import new_password
+from flyq.cli.common.results import Results
 from flyq.cli.produce.record_lines import line_parser, parse_json
+from flyq.cli.root import run
 from flyq.model.errors import ConfigError, UsageError
 
 ENCODINGS = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -47,8 +50,21 @@ def test_the_content_of_an_extra_json_field_is_ignored(extra: bytes) -> None:
     assert parse_json(b'{"value":"a","extra":%s}' % extra).value == b"a"
 
 
-def test_a_kafka_export_has_no_header() -> None:
-    assert parse_offsets(b"t,0,5\nt,1,6\n") == [FileOffset(None, "t", 0, 5), FileOffset(None, "t", 1, 6)]
+@pytest.mark.parametrize("data", [b"t,0,5\nt,1,6\n", b"t,0.0,5.0\nt,1.0,6.0\n"])
+def test_a_kafka_export_has_no_header(data: bytes) -> None:
+    assert parse_offsets(data) == [FileOffset(None, "t", 0, 5), FileOffset(None, "t", 1, 6)]
+
+
+def test_importing_a_file_without_offsets_warns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def import_nothing(*args: object, **kwargs: object) -> Results:
+        return Results()
+
+    monkeypatch.setattr(groups_command, "_import", import_nothing)
+    (tmp_path / "offsets.csv").write_text(csv_text([]))
+    assert run(["admin", "groups", "import-offsets", str(tmp_path / "offsets.csv")]) == 0
+    assert "has no offsets" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -56,6 +72,7 @@ def test_a_kafka_export_has_no_header() -> None:
     [
         (b"topic,partition,offset\nt,0,5.000", "digits only"),
         (b"topic,partition,offset\nt,0,1.23457E+11", "digits only"),
+        (b"t,0,5.000", "digits only"),
         (b"topic,partition,offset,offset\nt,0,5,6", "repeated"),
         (b"group,topic,partition,offset\nTotal,,3,5", "topic is empty"),
         (b"t,0\nt,1,5", "expected a CSV header"),
@@ -103,6 +120,10 @@ def test_configuration_forms(encoding: str) -> None:
         ('listen.advertise = "SSL://a:1"', "scheme"),
         ('log.retention_ms = "6M"', "ambiguous"),
         ("[log]\nretention.ms = 5", "underscores"),
+        ("[listen]\r\nport =\u00a05", "no-break space"),
+        ("[listen]\nhost = \u201ca\u201d", "left double quotation mark"),
+        ("[listen]\rport = 5\r", "not with CR alone"),
+        ("[listen]\r\nport =\r\n", r"line 2, column 7\)$"),
     ],
 )
 def test_invalid_configuration_names_the_cause(text: str, cause: str) -> None:

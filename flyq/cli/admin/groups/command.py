@@ -505,6 +505,8 @@ def import_offsets(
         if missing or not asked:
             raise UsageError(f"the file has no offsets for {id_text(missing[0]) if missing else 'any matching group'}")
         wanted = {group: wanted[group] for group in asked}
+    if not wanted:  # not an error, because a cluster without groups exports such a file
+        note("flyq: warning: the file has no offsets, so nothing is imported")
     return finish(run_async(_import(target, wanted, dry_run=dry_run, yes=yes)), form)
 
 
