@@ -23,7 +23,9 @@ def document(flyq: Flyq, *arguments: object, code: int = 0) -> Any:
 def filled(flyq: Flyq, topic: str) -> str:
     """Several segments in partition 0."""
     assert flyq("admin", "topics", "alter", topic, "-c", "segment.bytes=1MiB").code == 0
-    assert flyq("produce", topic, "-p", 0, stdin=b"".join(b"%d%s\n" % (n, b"." * 990) for n in range(4_000))).code == 0
+    assert flyq("produce", topic, "-p", 0, stdin=b"".join(b"%d%s\n" % (n, b"." * 990) for n in range(3_999))).code == 0
+    # One large append can overfill the active segment, which housekeeping would then roll during the test.
+    assert flyq("produce", topic, "-p", 0, "last").code == 0
     return topic
 
 

@@ -27,8 +27,9 @@ def table(flyq: Flyq, request: pytest.FixtureRequest) -> str:
 
 
 def fill(flyq: Flyq, name: str, rounds: int = 30) -> None:
+    """Each append fits into a segment. Housekeeping would roll an overfull one during the test."""
     for start in range(0, rounds, 10):
-        lines = b"".join(b"k%d\t%s\n" % (n % 4, b"v%d" % n + b"x" * 400) for n in range(start, start + 10))
+        lines = b"".join(b"k%d\t%s\n" % (n % 4, b"v%d" % n + b"x" * 300) for n in range(start, start + 10))
         assert flyq("produce", name, "-K", "\t", stdin=lines).code == 0
 
 

@@ -8,6 +8,9 @@ from typing import Any
 
 from tests.support.commands import Flyq
 
+VALUE = b"x" * 300
+"""Ten fit into a segment of 4 KiB. Housekeeping would roll an overfull one during the test."""
+
 
 def segments_of(flyq: Flyq, *arguments: object) -> list[dict[str, Any]]:
     done = flyq("admin", "segments", "describe", *arguments, "--format", "json")
@@ -21,7 +24,7 @@ def segments_of(flyq: Flyq, *arguments: object) -> list[dict[str, Any]]:
 def test_all_segments_of_a_log(flyq: Flyq, topic: str) -> None:
     assert flyq("admin", "topics", "alter", topic, "-c", "segment.bytes=4KiB", "-y").code == 0
     for start in range(0, 60, 10):
-        lines = b"".join(b"%d %s\n" % (n, b"x" * 400) for n in range(start, start + 10))
+        lines = b"".join(b"%d %s\n" % (n, VALUE) for n in range(start, start + 10))
         assert flyq("produce", topic, "-p", 1, stdin=lines).code == 0
     rows = segments_of(flyq, topic)
     assert [row["partition"] for row in rows] == sorted(row["partition"] for row in rows)
@@ -47,7 +50,7 @@ def test_compacted_segments(flyq: Flyq, topic: str) -> None:
     settings = ("-c", "cleanup.policy=compact", "-c", "segment.bytes=4KiB")
     assert flyq("admin", "topics", "create", name, *settings).code == 0
     for start in range(0, 60, 10):
-        lines = b"".join(b"k%d\t%s\n" % (n % 3, b"x" * 400) for n in range(start, start + 10))
+        lines = b"".join(b"k%d\t%s\n" % (n % 3, VALUE) for n in range(start, start + 10))
         assert flyq("produce", name, "-K", "\t", stdin=lines).code == 0
     assert flyq("admin", "compaction", "run", name, "--wait").code == 0
     *clean, active = segments_of(flyq, name)
