@@ -17,9 +17,10 @@ from flyq.kafka.tables import list_offsets as o
 from flyq.kafka.tables import produce as p
 from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
-from flyq.model.errors import NotEnoughReplicas
+from flyq.model.errors import NotAvailable, NotEnoughReplicas
 from flyq.records.header import HEADER_SIZE, parse_header, seal
 from flyq.replica.partition import Partition
+from flyq.storage.log.reader import LogReader
 from tests.support.kafka import RawClient, kafka_broker, raw_client, request_bytes, sized
 from tests.support.kafka_requests import NOW, batch, fetch_request, produce_request, produced
 
@@ -162,6 +163,28 @@ async def test_offsets_by_time(broker: Broker, raw: RawClient) -> None:
     async with flyq.connect(broker.address) as client:
         await client.admin.delete_records({flyq.TopicPartition("t", 0): 2})
     assert await offsets(raw, -3) == [(3, NOW + 70, 1)]
+
+
+@pytest.mark.parametrize("timestamp", [NOW + 1, -3], ids=["time", "largest timestamp"])
+async def test_a_new_leader_does_not_overlook_committed_records(
+    raw: RawClient, monkeypatch: pytest.MonkeyPatch, timestamp: int
+) -> None:
+    def not_available(_: Partition) -> int:
+        raise NotAvailable
+
+    def catch_up(partition: Partition) -> int:
+        monkeypatch.undo()
+        return partition.latest_offset()
+
+    await write(raw, batch(b"a"), batch(b"b", timestamp=NOW + 1))
+    search = LogReader.offset_for_timestamp
+    monkeypatch.setattr(LogReader, "offset_for_timestamp", lambda reader, at, _: search(reader, at, 1))
+    monkeypatch.setattr(Partition, "latest_offset", not_available)
+    wanted = [o.ListOffsetsPartition(0, -1, at) for at in (NOW, timestamp)]
+    response = await raw.call(o.ListOffsetsRequest(topics=[o.ListOffsetsTopic("t", wanted)]))
+    assert [(result.error_code, result.offset) for result in response.topics[0].partitions] == [(0, 0), (78, -1)]
+    monkeypatch.setattr(Partition, "latest_offset", catch_up)
+    assert await offsets(raw, timestamp) == [(1, NOW + 1, 1)]
 
 
 async def test_epochs_after_a_restart(broker: Broker, raw: RawClient) -> None:
