@@ -77,6 +77,10 @@ class KafkaBroker:
     def is_serving(self) -> bool:
         return self._core.started and not self.registry.is_closing
 
+    def is_isolated(self) -> bool:
+        """Whether this broker is out of touch with the controller, so that its partitions may have newer leaders."""
+        return bool(self._core.facts().apart)
+
     @property
     def image(self) -> MetadataImage:
         return self._core.image

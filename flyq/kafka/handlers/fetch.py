@@ -99,6 +99,7 @@ def _read_rows(reader: Reader, layout: struct.Struct, count: int) -> Iterable[tu
 def _respond(call: Call, topics: list[_Topic], reply: Reply) -> Body:
     version, flexible = call.version, call.flexible
     results, payload = iter(cast(m.FetchResponse, reply.message).partitions), iter(reply.payload)
+    isolated: bool | None = None
     errors = _UUID_ERRORS if version >= _BY_UUID else _ERRORS
     tags = b"\0" * flexible
     # No aborted transactions and no preferred read replica.
@@ -114,6 +115,10 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply) -> Body:
             code, size, end = topic_error, result.size, result.high_watermark
             if result.error:
                 code = partition_code(result, errors)
+                if code == Code.OFFSET_OUT_OF_RANGE:
+                    isolated = call.broker.is_isolated() if isolated is None else isolated
+                    if isolated:  # a newer leader may have the offset, and a reset would skip or repeat records
+                        code = Code.NOT_LEADER_OR_FOLLOWER
             elif not result.lease and not size:
                 code = Code.NOT_LEADER_OR_FOLLOWER  # L9: make the client look for a newer leader
             out += _RESULT.pack(wanted.partition, code, end, end, result.log_start_offset)

@@ -12,6 +12,7 @@ from kafka.record import MemoryRecords
 import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import KafkaSection
+from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.kafka.tables import fetch as f
 from flyq.kafka.tables import list_offsets as o
 from flyq.kafka.tables import produce as p
@@ -87,6 +88,17 @@ async def test_a_waiting_fetch_gets_a_whole_batch_before_later_responses(broker:
     assert (await raw.call(f.FetchRequest(session_id=5, session_epoch=1))).error_code == 70
     newer = await raw.call(fetch_request(current_leader_epoch=99), 12)
     assert newer.responses[0].partitions[0].error_code == 75
+
+
+async def test_an_isolated_leader_does_not_make_a_consumer_reset(
+    raw: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def code() -> int:
+        return (await raw.call(fetch_request(fetch_offset=5), 11)).responses[0].partitions[0].error_code
+
+    assert await code() == 1
+    monkeypatch.setattr(ControlPlane, "not_ready", lambda _: ["the controller is not responding"])
+    assert await code() == 6
 
 
 async def test_sequence_rules_follow_kafka(raw: RawClient) -> None:
