@@ -68,12 +68,11 @@ class Call(Generic[T]):
         KeyboardInterrupt at once."""
         limit = seconds_left()
         try:
-            in_time = self._done.acquire(timeout=limit)
-        except BaseException:
+            if not self._done.acquire(timeout=limit):
+                self._take_back(tell)
+        except BaseException:  # also after a timeout: a blocked loop may still report a result
             tell(self.give_up)
             raise
-        if not in_time:
-            self._take_back(tell)
         if self._error is not None:
             try:
                 raise self._error

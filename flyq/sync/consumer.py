@@ -326,10 +326,9 @@ class Consumer(Generic[K, V]):
 
     def _rewind(self, firsts: Iterable[AnyRecord]) -> None:
         """A call was interrupted while its result came: the records are handed out again."""
-        for record in firsts:
-            tp = TopicPartition(record.topic, record.partition)
-            if not self._inner.is_closed and tp in self._inner.assignment:
-                self._inner.seek(tp, record.offset)
+        if not self._inner.is_closed:
+            for record in firsts:
+                self._inner._give_back(TopicPartition(record.topic, record.partition), record.offset)
 
     def _end(self, inner: AsyncIterator[Any]) -> None:
         """The thread left a `for`: let the loop end its side."""

@@ -100,6 +100,17 @@ async def test_no_record_follows_a_loss_that_the_blocked_loop_has_not_seen(clien
     assert seen[seen.index(50) + 1] == 0
 
 
+@pytest.mark.parametrize(("limit", "most"), [(10.0, 10), (2.5, 2), (float("inf"), COUNT)])
+async def test_a_record_limit_may_be_a_float(client, limit, most):
+    offsets = []
+    async with client.consumer("t", auto_offset_reset="earliest", max_poll_records=limit) as consumer:
+        while len(offsets) < COUNT:
+            records = (await consumer.getmany(timeout_ms=LONG_MS))[TP]
+            assert len(records) <= most
+            offsets += [record.offset for record in records]
+    assert offsets == list(range(COUNT))
+
+
 async def test_run_commits_nothing_past_a_handler_that_fails_without_suspending(client):
     attempts = []
 

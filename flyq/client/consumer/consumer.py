@@ -10,6 +10,7 @@ recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from datetime import datetime, timedelta
@@ -672,6 +673,7 @@ class Consumer(Generic[K, V]):
         """Add records to `found` until it holds `limit` or the deadline is over (`only_first`: it is over with the
         first). A cancelled call takes nothing: the positions go back. An error waits until what came before it was
         handed out."""
+        limit = int(min(limit, sys.maxsize))  # the setting may be a float
         if self._fetcher is not None:  # every partition gets a share of the result
             self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
         before, self._found = self._found, found
@@ -697,6 +699,11 @@ class Consumer(Generic[K, V]):
         for state, position in found.starts():
             self._fetcher.state.move(state, position)
         self._fetcher.changed()
+
+    def _give_back(self, tp: TopicPartition, offset: int) -> None:
+        """The records from `offset` on were returned, but never reached the application."""
+        if tp in self.assignment:
+            self.seek(tp, offset)
 
     def _is_partly_consumed(self, state: PartitionState) -> bool:
         """Has a part of a batch of this partition been handed out, and the rest not?"""

@@ -386,6 +386,15 @@ class GroupConsumer(Consumer[K, V]):
             kept[owned.tp] = records
         return kept
 
+    def _give_back(self, tp: TopicPartition, offset: int) -> None:
+        session = self._session
+        owned = session.assignments.by_tp.get(tp)
+        if owned is not None and owned.revoked and session.rebalance is not None:
+            owned.handed = None  # the release waits for these records, and must not commit them
+            session.rebalance.settle()
+        else:
+            super()._give_back(tp, offset)
+
     def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
         """What may be handed out at this moment (O3): a call may have waited since it took them. The others are read
         again, should their partitions stay here."""

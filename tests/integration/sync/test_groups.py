@@ -15,7 +15,9 @@ import pytest
 from flyq import OffsetAndMetadata, RebalanceListener, Retry, TopicPartition, sync
 from flyq.client.group.consumer import GroupConsumer
 from flyq.model import errors as e
+from flyq.sync.call import Call
 from tests.integration.sync.conftest import Program
+from tests.support.timeouts import HANG_SECONDS
 
 QUICK: dict[str, Any] = {"auto_offset_reset": "earliest", "auto_commit_interval_ms": 20}
 
@@ -32,6 +34,30 @@ def filled(client: sync.Client, topic: str) -> str:
 def committed(client: sync.Client, topic: str, group: str) -> int:
     found = client.admin.group_offsets(group).get(TopicPartition(topic, 0))
     return found.offset if found is not None else -1
+
+
+@pytest.mark.parametrize("how", ["getone", "getmany"])
+def test_records_of_an_interrupted_call_are_not_committed_after_a_revocation(
+    client: sync.Client, filled: str, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    tp, other, wait = TopicPartition(filled, 0), f"{filled}-other", Call.wait
+    client.admin.create_topics([other])
+
+    def interrupted(call: Call[Any], tell: Any) -> None:
+        monkeypatch.setattr(Call, "wait", wait)
+        assert call._done.acquire(timeout=HANG_SECONDS) and call._result[0]
+        consumer.subscribe(other)
+        with sync.timeout(HANG_SECONDS):
+            while tp in consumer.assignment:
+                time.sleep(0.01)
+        tell(call.give_up)
+        raise KeyboardInterrupt
+
+    with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
+        monkeypatch.setattr(Call, "wait", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            consumer.getone() if how == "getone" else consumer.getmany(timeout_ms=HANG_SECONDS * 1000)
+    assert committed(client, filled, f"{filled}-g") <= 0
 
 
 def test_a_record_is_done_when_the_next_is_asked_for(client: sync.Client, filled: str) -> None:

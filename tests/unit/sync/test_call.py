@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Iterator
 
 import pytest
@@ -77,6 +78,32 @@ def test_what_was_done_in_the_last_moment_counts(loop_thread: Background) -> Non
         for _ in range(3):
             _turn(loop_thread)
         assert over.wait(loop_thread.tell) == "just in time"
+
+
+def test_a_result_behind_a_blocked_loop_is_given_back(loop_thread: Background, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another client's callback or deserializer blocks the loop between the end of the call and its report."""
+    monkeypatch.setattr("flyq.sync.call._GRACE", 0)
+    blocked, resume = threading.Event(), threading.Event()
+
+    def block() -> None:
+        blocked.set()
+        resume.wait()
+
+    async def poll() -> str:
+        asyncio.get_running_loop().call_soon(block)
+        return "records"
+
+    unwanted: list[str] = []
+    call = Call(poll, unwanted.append)
+    loop_thread.tell(call.begin)
+    blocked.wait()
+    try:
+        with pytest.raises(TimeoutError), timeout(0):
+            call.wait(loop_thread.tell)
+    finally:
+        resume.set()
+    _turn(loop_thread)
+    assert unwanted == ["records"]
 
 
 def _turn(loop_thread: Background) -> None:
