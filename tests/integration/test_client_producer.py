@@ -478,6 +478,17 @@ async def test_what_is_wrong_with_a_record_is_told_at_once(broker: FakeBroker, c
         assert producer.buffered_bytes == 0
 
 
+async def test_an_unhashable_topic_is_an_invalid_name(client: Client) -> None:
+    topic: Any = ["t"]
+    async with client.producer() as producer:
+        for _ in range(200):  # enough for `send` to take its fast path
+            await producer.send("t", b"v")
+            with pytest.raises(e.InvalidName):
+                await producer.send(topic, b"v")
+            with pytest.raises(e.InvalidName):
+                producer.send_nowait(topic, b"v")
+
+
 # -- faults -----------------------------------------------------------------------------------------------
 
 

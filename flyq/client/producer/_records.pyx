@@ -414,7 +414,7 @@ cdef class Appender:
             return None
         if timestamp is None:
             timestamp = self.now_ms
-        topic = self.topics.get(name)
+        topic = self.topics.get(name) if isinstance(name, str) else None
         if topic is None or not check(&record, key, value, headers, timestamp):
             return None
         batch = self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
