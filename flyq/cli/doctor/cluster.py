@@ -106,10 +106,11 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
     late: dict[bytes, tuple[float, str]] = {}
     for at in facts.behind:
         if at.seconds is not None and is_late(at.seconds):
-            seen = f"{_text(at.group)} {short_seconds(at.seconds)} in {at.topic}-{at.partition} ({at.lag:,} records)"
+            where = f"{at.topic}-{at.partition} ({at.lag:,} records)"
+            seen = f"{_text(at.group)} is {short_seconds(at.seconds)} behind in {where}"
             late[at.group] = max(late.get(at.group, (0.0, "")), (at.seconds, seen))
     if late:
-        seen = "behind by " + some([seen for _, seen in sorted(late.values(), reverse=True)])
+        seen = some([seen for _, seen in sorted(late.values(), reverse=True)])
         advice = "check members with flyq admin groups describe; start consumers, or delete the group if it is unused"
         yield Finding(WARNING, codes.CONSUMER_LAG, f"{len(late)} group{'s' if len(late) > 1 else ''}", seen, advice)
 

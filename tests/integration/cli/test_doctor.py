@@ -83,7 +83,7 @@ def test_a_group_that_is_far_behind(flyq: Flyq, topic: str) -> None:
     finally:
         assert flyq("admin", "groups", "delete", group, "-y").code == 0
     [row] = [row for row in rows if row["code"] == "consumer-lag"]
-    assert row["severity"] == "warning" and f"{group} 2 h 0 m in {topic}-0 (2 records)" in row["seen"]
+    assert row["severity"] == "warning" and f"{group} is 2 h 0 m behind in {topic}-0 (2 records)" in row["seen"]
 
 
 def test_addresses_where_no_broker_is(flyq: Flyq, address: str) -> None:

@@ -256,7 +256,7 @@ def test_groups_that_are_far_behind() -> None:
     ]  # fmt: skip
     [finding] = doctor_cluster.group_lag(Facts(behind=behind))
     assert (finding.severity, finding.code, finding.what) == (WARNING, codes.CONSUMER_LAG, "1 group")
-    assert finding.seen == "behind by slow 2 h 0 m in t-1 (2,000 records)" and finding.advice
+    assert finding.seen == "slow is 2 h 0 m behind in t-1 (2,000 records)" and finding.advice
     assert list(doctor_cluster.group_lag(Facts(behind=behind[2:]))) == []
 
 
