@@ -197,9 +197,14 @@ wait_ready() { # N ...
     return "$code"
 }
 
-# A cluster with an initial user uses TLS.
+# Read every node's file, because a lost node has none.
 find_authority() {
-    if grep -q '^first_user' "$DIR/${IDS[0]}/flyq.toml"; then export CLUSTER_AUTHORITY=$DIR/authority.pem; fi
+    local id
+    for id in "${IDS[@]}"; do
+        if sed -n '/^\[listen\]/,/^\[/p' "$DIR/$id/flyq.toml" 2>/dev/null | grep '^certificate *=' >/dev/null; then
+            export CLUSTER_AUTHORITY=$DIR/authority.pem
+        fi
+    done
 }
 
 # Recreate a missing client.toml. Its password cannot be recovered.
@@ -208,7 +213,7 @@ write_client() {
     printf '[client]\nbootstrap_servers = "%s"\n' "$(bootstrap)" >"$DIR/client.toml"
     [ -n "${CLUSTER_AUTHORITY:-}" ] || return
     printf 'authority = "authority.pem"\n' >>"$DIR/client.toml"
-    say "client.toml was missing and the admin password is lost; add a user and password to the new file"
+    say "client.toml was missing and the admin password is lost; run flyq admin users reset-password, then add the user and password to the new file"
 }
 
 bootstrap() {

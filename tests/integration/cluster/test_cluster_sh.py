@@ -207,3 +207,6 @@ def test_grow_converts_and_then_adds(script: Script) -> None:
     script.flyq("admin", "topics", "alter", "orders", "--replication-factor", "3", "--yes", "--wait")
     script("stop", "1")
     assert script.flyq("consume", "orders", "-o", "start", "-n", "1") == "kept\n"
+
+    (script.folder / "1").rename(script.folder / "1.lost")
+    script("start", "2")  # waits over TLS, although the first node's files are gone
