@@ -192,7 +192,9 @@ async def _write_directory(
             await client.admin.add_broker(broker_id, validate_only=True)
         cluster = await client.admin.describe_cluster()
         files = plan_join(fs, directory, cluster, broker, now, replace=replace, **options)
-        if not replace and not dry_run:
+        if replace:
+            await _warn_of_only_copies(client.admin, broker_id)
+        elif not dry_run:
             await client.admin.add_broker(broker_id)
     if not dry_run:
         write_broker(fs, files)
@@ -201,6 +203,18 @@ async def _write_directory(
     emit(form, row, [row], columns)
     if form != JSON:
         note("nothing was changed" if dry_run else f"start the broker with flyq serve -c {files.file.path}")
+
+
+async def _warn_of_only_copies(admin: Admin, broker_id: int) -> None:
+    states = await admin.describe_partitions()
+    names = [f"{state.topic}-{state.partition}" for state in states if {*state.isr, *state.elr} == {broker_id}]
+    if names:
+        shown = ", ".join(names[:10]) + (", ..." if len(names) > 10 else "")
+        note(
+            f"flyq: warning: broker {broker_id} has the only complete replica of {len(names)} partition(s), which the "
+            f"replacement cannot fetch: {shown}. If its disk is intact, do not start the replacement; start the old "
+            "broker and add replicas first"
+        )
 
 
 @brokers.command(epilog=EXIT_CODES)

@@ -10,6 +10,7 @@ import pytest
 
 from flyq.client.api import Client
 from flyq.model.errors import InvalidRequest
+from flyq.model.ids import TopicPartition
 from flyq.testing import LocalCluster
 from tests.support.cluster import TIMEOUT, ProcessCluster
 from tests.support.scaling import adopt, procedure, refusal, shell
@@ -40,6 +41,9 @@ async def test_add_replace_and_remove(tmp_path: Path) -> None:
         with pytest.raises(InvalidRequest, match="is a voter"):
             await client.admin.drain_broker(1)
 
+        await client.admin.create_topics({"single": {"num_partitions": 1, "replication_factor": 1}})
+        await client.admin.reassign_partitions({TopicPartition("single", 0): [1]})
+        await client.admin.wait_for_reassignments(timeout=TIMEOUT)
         await cluster.in_sync()
         await cluster.nodes[1].kill()
 
@@ -48,9 +52,10 @@ async def test_add_replace_and_remove(tmp_path: Path) -> None:
             return all(status == 200 and 1 not in json.loads(body)["brokers"] for status, body in answers)
 
         await cluster.until(fenced, "broker 1 is fenced")
-        await shell(cluster, procedure("Replacing a broker"))
+        assert "cannot fetch: single-0. " in await shell(cluster, procedure("Replacing a broker"))
         await cluster.start([adopt(cluster, 1)])
         await cluster.in_sync()
+        await shell(cluster, "flyq admin topics delete single --yes")
         await four.restart()  # its configuration has the old address of broker 1
         await cluster.in_sync()
         await round_trip(client, b"replaced")
