@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from contextlib import suppress
 from contextvars import ContextVar
@@ -123,6 +124,25 @@ async def test_run_commits_nothing_past_a_handler_that_fails_without_suspending(
         with pytest.raises(HandlerFailed):
             await consumer.run(handle, ordering="partition", retry=Retry(attempts=2, backoff="1ms..2ms"))
     assert attempts == [*range(151), 150] and await committed(client) == 150
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks need Python 3.12")
+async def test_run_with_eager_tasks(client):
+    seen, done = [], asyncio.Event()
+
+    async def handle(record):
+        if record.offset == 0:  # the others queue behind it
+            await asyncio.sleep(0)
+        seen.append(record.offset)
+        if len(seen) == COUNT:
+            done.set()
+
+    async with member(client) as consumer:
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        task = asyncio.create_task(consumer.run(handle, ordering="partition"))
+        await asyncio.wait_for(done.wait(), HANG_SECONDS)
+    await task
+    assert seen == list(range(COUNT)) and await committed(client) == COUNT
 
 
 async def test_handlers_do_not_inherit_context_variables(client):

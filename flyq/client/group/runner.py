@@ -341,7 +341,8 @@ class Runner:
         self._begin()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._context.copy().run(self._loop.create_task, work)
+        # Not `create_task`: with an eager task factory, each handler would start the next one recursively.
+        task = asyncio.Task(work, loop=self._loop, context=self._context.copy())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
