@@ -80,6 +80,10 @@ async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:
         return partition.latest_offset(), -1
     if at == AT_LOG_END:
         return partition.log_end_offset, -1
+    if at != AT_MAX_TIMESTAMP and (found := await partition.offset_for_timestamp(at)):
+        return found
+    # A new leader's high watermark can be below committed records, and a client that finds none skips to the end.
+    partition.latest_offset()  # raises until it has caught up (C2)
     if at == AT_MAX_TIMESTAMP:
         return await _max_timestamp(partition)
     return await partition.offset_for_timestamp(at) or (-1, -1)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides, partition_code
 from flyq.kafka.session import Call
@@ -27,8 +25,7 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
         for topic in request.topics
         for p in topic.partitions
     ]
-    unavailable = Code.OFFSET_NOT_AVAILABLE if call.version >= 5 else Code.LEADER_NOT_AVAILABLE
-    results = iter(await _confirmed(call, queries, unavailable))
+    results = await _query(call, queries, Code.OFFSET_NOT_AVAILABLE if call.version >= 5 else Code.LEADER_NOT_AVAILABLE)
 
     def partition(wanted: t.ListOffsetsPartition) -> t.ListOffsetsPartitionResult:
         code, found = next(results)
@@ -40,26 +37,6 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
 
     topics = [t.ListOffsetsTopicResult(topic.name, list(map(partition, topic.partitions))) for topic in request.topics]
     return t.ListOffsetsResponse(0, topics)
-
-
-async def _confirmed(
-    call: Call, queries: list[tuple[str, m.OffsetQuery]], unavailable: Code
-) -> list[tuple[Code, m.OffsetResult]]:
-    """Repeat each search that reached the high watermark, once that is known to be current (C2).
-
-    A new leader's high watermark can be below committed records. A client that finds none would skip to the end.
-    """
-    results = list(await _query(call, queries, unavailable))
-    unsure = [
-        index
-        for index, ((_, query), (code, found)) in enumerate(zip(queries, results, strict=True))
-        if not code and (found.offset < 0 or query.at == m.AT_MAX_TIMESTAMP)
-    ]
-    repeated = [queries[index] for index in unsure]
-    ends = await _query(call, [(name, replace(query, at=m.AT_LATEST)) for name, query in repeated], unavailable)
-    for index, end, again in zip(unsure, ends, await _query(call, repeated, unavailable), strict=True):
-        results[index] = end if end[0] else again
-    return results
 
 
 def _position(timestamp: int) -> int:

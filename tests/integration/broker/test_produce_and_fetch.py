@@ -13,6 +13,7 @@ from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
     InvalidConfig,
+    NotAvailable,
     NotReady,
     OffsetOutOfRange,
     RecordTooLarge,
@@ -28,6 +29,7 @@ from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, stamp_produ
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.replica.driver import Pending
+from flyq.replica.partition import Partition
 from tests.support.timeouts import LONG_MS
 
 
@@ -204,6 +206,18 @@ async def test_list_offsets(rig: Any, make_batch: Any) -> None:
     assert found == [(0, -1), (3, -1), (3, -1), (0, 1000), (1, 2000), (2, 3000), (-1, -1), (-1, -1)]
     assert answer.partitions[-1].error == UnknownPartition.code
     assert answer.partitions[0].leader_epoch == 1
+
+
+async def test_a_new_leader_does_not_report_a_timestamp_as_absent(rig: Any, make_batch: Any, monkeypatch: Any) -> None:
+    def not_available(_: Partition) -> int:
+        raise NotAvailable
+
+    topic_id = await rig.create("orders")
+    await rig.produce_batch("orders", make_batch(b"v", now_ms=1000))
+    monkeypatch.setattr(Partition, "latest_offset", not_available)
+    queries = [m.OffsetQuery(topic_id, 0, at) for at in (1000, 1001, m.AT_MAX_TIMESTAMP)]
+    response, _ = await rig.ask(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
+    assert [result.error for result in response.partitions] == [0, NotAvailable.code, NotAvailable.code]
 
 
 async def test_delete_records(rig: Any) -> None:
