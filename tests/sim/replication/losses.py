@@ -125,7 +125,10 @@ class Losses(Commits):
         assert node.manager is not None
         for partition, log in node.manager.logs.items():
             state = self.world.consensus.image.partition(partition)
-            if state is not None and state.replicas == (node.id,) and log.flushed_offset < log.log_end_offset:
+            if state is None or not state.is_sole_replica(node.id) or log.flushed_offset >= log.log_end_offset:
+                continue
+            known = node.engine.replicas.get(partition) if node.engine else None  # may predate a reassignment
+            if state.replicas == (node.id,) or (known is not None and known.state.replicas == (node.id,)):
                 self.truths[partition].void = True
                 self.world.count("only copy spoiled")
 

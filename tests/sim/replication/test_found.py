@@ -87,3 +87,8 @@ UNDER_RAFT = {
 @pytest.mark.parametrize("seed", UNDER_RAFT.values(), ids=list(UNDER_RAFT))
 def test_found_under_raft(seed: int) -> None:
     without_late_acks(seed, raft=True)
+
+
+def test_a_flush_fails_on_a_sole_replica_that_has_not_applied_its_reassignment() -> None:
+    """S3 allows the loss, although the committed metadata already lists more replicas."""
+    assert run_seed(1_991_816_543, 1500, moves=True).counts["only copy spoiled"]
