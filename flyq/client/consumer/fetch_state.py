@@ -304,6 +304,8 @@ class FetchState:
     def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
         settings = self._settings
         room = settings.fetch_max_bytes // (4 if self._fetches.get(broker) else 1)
+        # A response is in memory twice while it is split by partition.
+        room = min(room, max((settings.prefetch_bytes - self.buffered) // 2, settings.fetch_max_bytes // 16))
         states = candidates if len(candidates) <= _FEW_PARTITIONS else self._trim(broker, candidates, room, now)
         trimmed = len(states) < len(candidates)
         states = states[:MAX_PARTITIONS_PER_REQUEST]

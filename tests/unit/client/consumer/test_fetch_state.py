@@ -399,3 +399,14 @@ def test_a_backlog_that_a_new_leader_cannot_serve_yet_does_not_block_other_parti
     for ticket in plan.tickets:
         fetch.received(ticket, FetchResult(high_watermark=0), memoryview(b""), 0)
     assert set(start(fetch).tickets).isdisjoint(plan.tickets)
+
+
+def test_requests_shrink_as_the_buffer_fills() -> None:
+    fetch = machine(A, prefetch_bytes=20_000, fetch_max_bytes=16_000)
+    size = len(batch(0, 1, 6_000))
+    limits = []
+    for offset in range(4):
+        plan = start(fetch)
+        limits.append(plan.request.max_bytes)
+        answer(fetch, plan, batch(offset, 1, 6_000))
+    assert limits == [10_000, (20_000 - size) // 2, (20_000 - 2 * size) // 2, 1_000]
