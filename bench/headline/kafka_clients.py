@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Mapping
+
 from bench.headline.meter import Job, Meter, verify
 from bench.systems.aiokafka import BATCH_BYTES
 
 
-def confluent_produce(job: Job, meter: Meter) -> None:
+def confluent_produce(job: Job, meter: Meter, settings: Mapping[str, int] | None = None) -> None:
     from confluent_kafka import Producer
 
     errors: list[object] = []
@@ -18,6 +21,7 @@ def confluent_produce(job: Job, meter: Meter) -> None:
             "compression.type": job.compression,
             "delivery.report.only.error": True,
             "on_delivery": lambda error, message: errors.append(error),
+            **(settings or {}),
         }
     )
     for partition in range(job.partitions):
@@ -95,6 +99,7 @@ async def aiokafka_consume(job: Job, meter: Meter) -> None:
 
 LOOPS = {
     ("produce", "confluent"): confluent_produce,
+    ("produce", "linger-confluent"): functools.partial(confluent_produce, settings={"linger.ms": 100}),
     ("produce", "aiokafka"): aiokafka_produce,
     ("consume", "confluent"): confluent_consume,
     ("consume", "aiokafka"): aiokafka_consume,

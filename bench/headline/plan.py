@@ -96,6 +96,9 @@ def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
             yield Target(NATIVE, label, row, (kafka,), bound if headline else None)
         if client not in _BASIC:
             continue
+        if client == "send" and setup == Setup(3):  # with the default linger, tiny batches overload three JVMs
+            tuned = kafka._replace(client="linger-confluent")
+            yield Target(NATIVE, f"{label}, against `linger.ms=100`", row, (tuned,), None)
         if headline or full:
             yield Target(LISTENER, action, kafka._replace(system="flyq"), (kafka,), 1 if headline else None)
         if setup == Setup() or (headline and full):

@@ -125,7 +125,8 @@ def _describe(session: Session) -> str:
 def write_pages(results: Results, docs: Path) -> None:
     """Write every default target, and the measured ones of the full matrix, into the documentation."""
     default = make_targets(full=False)
-    targets = [each for each in make_targets(full=True) if each in default or str(each.row) in results.rows]
+    measured = results.rows.keys()
+    targets = [each for each in make_targets(full=True) if each in default or set(map(str, each.rows)) <= measured]
     replace_results(docs / "summary.md", target_tables(results, targets), MARK)
     sessions = "\n".join(f"{at}. {_describe(session)}" for at, session in enumerate(results.sessions, 1))
     replace_results(docs / "results.md", f"## Sessions\n\n{sessions}\n\n## Rows\n\n{details(results)}", MARK)
