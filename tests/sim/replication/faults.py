@@ -255,6 +255,8 @@ class Faults:
             others = {*state.isr, *state.elr} - {node.id} if state is not None else set()
             if not any(world.nodes[b].state == UP for b in others):
                 continue  # not a minority
+            if state is not None and state.target == (node.id,):
+                continue  # about to be the only replica
             # what a crash finds broken behind the recovery point is a torn tail (S4)
             below = min(log._state.recovery_offset, log.flushed_offset)
             shadow = world.oracle.look(node, partition)
