@@ -50,6 +50,8 @@ class Side(NamedTuple):
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST_"))}
         environment |= {"PYTHONPATH": str(self.folder), "TMPDIR": str(scratch)}
         environment["FLYQ_NO_EXTENSIONS"] = "1"  # an extracted commit has no compiled modules
+        # The installed FlyQ declares a pytest plugin that an older commit lacks.
+        environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "pytest_asyncio.plugin"}
         with (self.folder / "printed").open("wb") as output:
             process = subprocess.Popen(
                 [sys.executable, *arguments],
