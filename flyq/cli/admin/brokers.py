@@ -193,7 +193,7 @@ async def _write_directory(
         cluster = await client.admin.describe_cluster()
         files = plan_join(fs, directory, cluster, broker, now, replace=replace, **options)
         if replace:
-            await _warn_of_only_copies(client.admin, broker_id)
+            await _warn_of_sole_replicas(client.admin, broker_id)
         elif not dry_run:
             await client.admin.add_broker(broker_id)
     if not dry_run:
@@ -205,7 +205,7 @@ async def _write_directory(
         note("nothing was changed" if dry_run else f"start the broker with flyq serve -c {files.file.path}")
 
 
-async def _warn_of_only_copies(admin: Admin, broker_id: int) -> None:
+async def _warn_of_sole_replicas(admin: Admin, broker_id: int) -> None:
     states = await admin.describe_partitions()
     names = [f"{state.topic}-{state.partition}" for state in states if {*state.isr, *state.elr} == {broker_id}]
     if names:
