@@ -14,6 +14,8 @@ REASSIGNMENT_LEVEL = 5
 """Partition reassignments, and brokers that do not vote."""
 RESTORE_LEVEL = 5
 """Topics that are restored from a backup."""
+DISK_STATE_LEVEL = 6
+"""Brokers that report a full or stalled disk."""
 
-HIGHEST_LEVEL = 5
+HIGHEST_LEVEL = 6
 """The highest level that this version supports."""

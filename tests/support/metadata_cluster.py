@@ -12,6 +12,8 @@ from flyq.metadata.commands.commands import (
     FenceBroker,
     IsrProposal,
     RegisterBroker,
+    SetDiskState,
+    SetFeatureLevel,
     UnfenceBroker,
     decode_command,
     encode_command,
@@ -31,6 +33,15 @@ class MetadataCluster:
         self.proposed: list[Command] = []
         for broker in range(1, count + 1):
             self.register(broker)
+
+    @classmethod
+    def at_level(cls, level: int, count: int = 3) -> MetadataCluster:
+        """A cluster whose brokers support `level`, with that level active."""
+        cluster = cls(0)
+        for broker in range(1, count + 1):
+            cluster.register(broker, level=level)
+        cluster.do(SetFeatureLevel(level))
+        return cluster
 
     @property
     def image(self) -> MetadataImage:
@@ -61,6 +72,10 @@ class MetadataCluster:
     def unfence(self, broker: int) -> None:
         """It was heard again."""
         self.do(UnfenceBroker(broker, self.image.brokers[broker].incarnation))
+
+    def set_disk_state(self, broker: int, *, full: bool = False, stalled: bool = False) -> None:
+        """The broker reports the state of its disk."""
+        self.do(SetDiskState(broker, self.image.brokers[broker].incarnation, full, stalled))
 
     def create(self, name: str = "orders", partitions: int = 1, **configs: str) -> TopicState:
         """A topic with three replicas; `min_insync_replicas="1"` sets min.insync.replicas."""

@@ -15,6 +15,7 @@ from flyq.metadata.commands.commands import (
     FenceBroker,
     RegisterBroker,
     Resign,
+    SetDiskState,
     SetFeatureLevel,
     UncleanRecover,
     UnfenceBroker,
@@ -33,6 +34,7 @@ _GOES_ON = (
     FenceBroker,
     RegisterBroker,
     Resign,
+    SetDiskState,
     SetFeatureLevel,  # Deleting a topic may raise the level first.
     UncleanRecover,
     UnfenceBroker,

@@ -128,6 +128,15 @@ class UnfenceBroker(msgspec.Struct, frozen=True, tag="unfence-broker", forbid_un
     incarnation: Incarnation
 
 
+class SetDiskState(msgspec.Struct, frozen=True, tag="set-disk-state", forbid_unknown_fields=True):
+    """M12: a broker reports whether it can write. Needs feature level 6."""
+
+    broker_id: BrokerId
+    incarnation: Incarnation
+    full: bool
+    stalled: bool
+
+
 class AddBroker(msgspec.Struct, frozen=True, tag="add-broker", forbid_unknown_fields=True):
     """M10: allow a broker that does not vote to join."""
 
@@ -260,6 +269,7 @@ Command: TypeAlias = (
     | RegisterBroker
     | FenceBroker
     | UnfenceBroker
+    | SetDiskState
     | AddBroker
     | DrainBroker
     | RemoveBroker

@@ -1,4 +1,4 @@
-"""Handlers for broker registration (M1), fencing (M2) and the feature level (M9)."""
+"""Handlers for broker registration (M1), fencing (M2), disk state (M12) and the feature level (M9)."""
 
 from __future__ import annotations
 
@@ -7,14 +7,22 @@ from types import MappingProxyType
 
 import msgspec
 
-from flyq.metadata.commands.commands import FenceBroker, RegisterBroker, SetFeatureLevel, UnfenceBroker
+from flyq.metadata.commands.commands import FenceBroker, RegisterBroker, SetDiskState, SetFeatureLevel, UnfenceBroker
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.coordinators import coordinators_after
 from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState
-from flyq.metadata.image.records import BrokerFencingChanged, BrokerRegistered, FeatureLevelSet, Record
+from flyq.metadata.image.records import (
+    BrokerFencingChanged,
+    BrokerRegistered,
+    DiskStateChanged,
+    FeatureLevelSet,
+    Record,
+)
+from flyq.metadata.image.replay import replay
 from flyq.model.errors import InvalidRequest, MetadataConflict
+from flyq.model.feature_levels import DISK_STATE_LEVEL
 from flyq.model.limits import MAX_VOTERS
 
 
@@ -144,6 +152,26 @@ def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> 
     records = _each_partition(image, broker.broker_id, elect)
     records += coordinators_after(image, image.brokers, fenced)
     return (BrokerFencingChanged(broker.broker_id, False), *records), Reply({"fenced": False})
+
+
+def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> Decision:
+    """M12: move partitions and groups from impaired brokers to others, wherever that is now possible."""
+    if image.feature_level < DISK_STATE_LEVEL:
+        raise InvalidRequest(f"reporting a disk's state needs feature level {DISK_STATE_LEVEL}")
+    broker = _in_life(image, command.broker_id, command.incarnation)
+    if (broker.disk_full, broker.disk_stalled) == (command.full, command.stalled):
+        return (), Reply({"changed": False})
+    changed = DiskStateChanged(broker.broker_id, command.full, command.stalled)
+    after = replay(image, index, changed)
+
+    def elect(partition: PartitionState, min_insync: int) -> PartitionState:
+        if partition.leader not in after.impaired:
+            return partition
+        return change_isr(after, partition, partition.isr, min_insync)
+
+    records = _each_partition(after, broker.broker_id, elect)
+    records += coordinators_after(after, after.brokers, after.fenced)
+    return (changed, *records), Reply({"changed": True})
 
 
 def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel) -> Decision:

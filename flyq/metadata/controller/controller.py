@@ -39,6 +39,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.RegisterBroker: brokers.register_broker,
         commands.FenceBroker: brokers.fence_broker,
         commands.UnfenceBroker: brokers.unfence_broker,
+        commands.SetDiskState: brokers.set_disk_state,
         commands.AddBroker: roster.add_broker,
         commands.DrainBroker: roster.drain_broker,
         commands.RemoveBroker: roster.remove_broker,

@@ -1,7 +1,8 @@
 """Elect the coordinator of each `__consumer_offsets` partition (O5).
 
-A coordinator stays until it is fenced. Partition p then goes to the first unfenced broker at position p, p + 1, ... in
-the ring of brokers. A new coordinator, or a new incarnation of it, increments the leader epoch.
+A coordinator stays until it is fenced, or impaired while another broker is not (M12). Partition p then goes to the
+first eligible broker at position p, p + 1, ... in the ring of brokers. A new coordinator, or a new incarnation of it,
+increments the leader epoch.
 """
 
 from __future__ import annotations
@@ -24,19 +25,25 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
         return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})
     if not set(image.brokers) - image.fenced:
         raise NotEnoughBrokers("no live broker is available to coordinate groups")
+    excluded = _excluded(image.brokers, image.fenced, image.impaired)
     partitions = tuple(
-        OffsetsPartition(number, elected(number, image.brokers, image.fenced), 1)
-        for number in range(command.partitions)
+        OffsetsPartition(number, elected(number, image.brokers, excluded), 1) for number in range(command.partitions)
     )
     created = GroupsCreated(GroupsImage(index, partitions))
     return (created,), Reply({"topic_id": index, "partitions": command.partitions})
 
 
-def elected(number: int, brokers: Iterable[int], fenced: Collection[int]) -> int | None:
-    """The first broker that is not fenced, in the partition's order."""
+def _excluded(brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int]) -> Collection[int]:
+    """Brokers that may not coordinate. Impaired brokers may if no others are left."""
+    unfit = {*fenced, *impaired}
+    return fenced if unfit.issuperset(brokers) else unfit
+
+
+def elected(number: int, brokers: Iterable[int], excluded: Collection[int]) -> int | None:
+    """The first broker that is not excluded, in the partition's order."""
     ring = sorted(brokers)
     start = number % len(ring) if ring else 0
-    return next((broker for broker in ring[start:] + ring[:start] if broker not in fenced), None)
+    return next((broker for broker in ring[start:] + ring[:start] if broker not in excluded), None)
 
 
 def coordinators_after(
@@ -46,10 +53,11 @@ def coordinators_after(
     if image.groups is None:
         return ()
     changes = []
+    excluded = _excluded(brokers, fenced, image.impaired - {registered})
     for partition in image.groups.partitions:
         coordinator = partition.coordinator
-        if coordinator is None or coordinator in fenced:
-            coordinator = elected(partition.number, brokers, fenced)
+        if coordinator is None or coordinator in excluded:
+            coordinator = elected(partition.number, brokers, excluded)
         if coordinator != partition.coordinator or (registered is not None and coordinator == registered):
             changes.append(CoordinatorChange(partition.number, coordinator, partition.leader_epoch + 1))
     return (CoordinatorsChanged(tuple(changes)),) if changes else ()

@@ -24,8 +24,9 @@ def change_isr(
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
     """M0 with the brokers that are fenced in `image` (or the given ones)."""
+    fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
-        partition, new_isr, min_insync=min_insync, fenced=image.fenced if fenced is None else fenced, unclean=unclean
+        partition, new_isr, min_insync=min_insync, fenced=fenced, impaired=image.impaired, unclean=unclean
     )
 
 

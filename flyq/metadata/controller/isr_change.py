@@ -15,20 +15,25 @@ def apply_isr_change(
     *,
     min_insync: int,
     fenced: Collection[int] = (),
+    impaired: Collection[int] = (),
     unclean: int | None = None,
 ) -> PartitionState:
     """Apply rule M0. `min_insync` is M; `unclean` is a broker whose copy may have lost something, which
-    the ELR may not keep. Nobody outside ISR and ELR is ever elected. Returns `partition` itself if nothing changes."""
+    the ELR may not keep. Nobody outside ISR and ELR is ever elected, and an `impaired` broker only as a last resort
+    (M12). Returns `partition` itself if nothing changes."""
     known = {*partition.isr, *partition.elr}
     isr = set(new_isr)
     elr = set() if len(isr) >= min_insync else known - isr - {unclean}
     leader = partition.leader
+    order = tuple(sorted(partition.replicas, key=impaired.__contains__)) if impaired else partition.replicas
     if leader not in isr or leader in fenced:
-        leader = _first(partition.replicas, isr, fenced)
-        if not isr and leader is None and (leader := _first(partition.replicas, elr, fenced)) is not None:
+        leader = _first(order, isr, fenced)
+        if not isr and leader is None and (leader := _first(order, elr, fenced)) is not None:
             isr, elr = {leader}, elr - {leader}
             if len(isr) >= min_insync:
                 elr = set()
+    elif leader in impaired and (successor := _first(order, isr, fenced)) not in impaired:
+        leader = successor
     settled = msgspec.structs.replace(
         partition, isr=_ordered(partition, isr), elr=_ordered(partition, elr), leader=leader
     )

@@ -100,7 +100,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
 
 
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
-    """M8: back to the first replica, if it is in sync and live."""
+    """M8: back to the first replica, if it is in sync, live and not impaired."""
 
     def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         first = partition.replicas[0]
@@ -109,6 +109,7 @@ def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -
             or partition.leader == first
             or first not in partition.isr
             or first in image.fenced
+            or first in image.impaired
         ):
             return partition
         return msgspec.structs.replace(

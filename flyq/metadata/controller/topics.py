@@ -9,9 +9,8 @@ import msgspec
 from flyq.metadata.commands.commands import AddPartitions, AlterTopicConfigs, CreateTopic, DeleteTopic
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import altered_configs, checked_configs
-from flyq.metadata.controller.decision import Decision, apply_min_insync
+from flyq.metadata.controller.decision import Decision, apply_min_insync, change_isr
 from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
-from flyq.metadata.controller.isr_change import apply_isr_change
 from flyq.metadata.controller.placement import place, place_behind
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState, min_insync_of
@@ -138,7 +137,7 @@ def _new_partitions(
         if not unfenced:
             raise NotEnoughBrokers(f"none of brokers {list(replicas)} is live; partition {number} would have no leader")
         blank = PartitionState(topic.topic_id, number, replicas, replicas, (), None, 0, 0)
-        made.append(apply_isr_change(blank, unfenced, min_insync=min_insync_of(configs, len(replicas)), fenced=fenced))
+        made.append(change_isr(image, blank, unfenced, min_insync_of(configs, len(replicas))))
     return tuple(made)
 
 

@@ -39,6 +39,10 @@ class BrokerState(msgspec.Struct, frozen=True):
     fenced: bool = False
     level: int = 1
     """Highest feature level that it speaks (M9)."""
+    disk_full: bool = False
+    """It has reported that it refuses records for lack of space (M12)."""
+    disk_stalled: bool = False
+    """It has reported that its disk is hung or very slow (M12)."""
 
 
 class Reassignment(msgspec.Struct, frozen=True):
@@ -234,6 +238,11 @@ class MetadataImage:
     def fenced(self) -> frozenset[int]:
         """Brokers that may not lead."""
         return frozenset(broker.broker_id for broker in self.brokers.values() if broker.fenced)
+
+    @cached_property
+    def impaired(self) -> frozenset[int]:
+        """Brokers with a full or stalled disk. They keep only the roles that no other broker can take (M12)."""
+        return frozenset(key for key, broker in self.brokers.items() if broker.disk_full or broker.disk_stalled)
 
     @property
     def assignable(self) -> list[BrokerState]:

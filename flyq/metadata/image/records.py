@@ -73,6 +73,14 @@ class BrokerFencingChanged(msgspec.Struct, frozen=True):
     fenced: bool
 
 
+class DiskStateChanged(msgspec.Struct, frozen=True):
+    """A broker's disk became full or stalled, or recovered (M12)."""
+
+    broker_id: int
+    full: bool
+    stalled: bool
+
+
 class RosterChanged(msgspec.Struct, frozen=True):
     """A broker was added or removed, or started or stopped draining (M10)."""
 
@@ -141,6 +149,7 @@ TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | Parti
 Record: TypeAlias = (
     BrokerRegistered
     | BrokerFencingChanged
+    | DiskStateChanged
     | RosterChanged
     | TopicCreated
     | TopicRecord

@@ -15,6 +15,7 @@ from flyq.metadata.image.records import (
     ClusterConfigsChanged,
     ConfigsChanged,
     CoordinatorsChanged,
+    DiskStateChanged,
     GroupRecord,
     GroupsChanged,
     GroupsCreated,
@@ -45,6 +46,10 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
         return image.with_broker(index, record.broker)
     if isinstance(record, BrokerFencingChanged):
         broker = msgspec.structs.replace(image.brokers[record.broker_id], fenced=record.fenced)
+        return image.with_broker(index, broker)
+    if isinstance(record, DiskStateChanged):
+        broker = image.brokers[record.broker_id]
+        broker = msgspec.structs.replace(broker, disk_full=record.full, disk_stalled=record.stalled)
         return image.with_broker(index, broker)
     if isinstance(record, RosterChanged):
         return image.with_roster(index, record.roster)

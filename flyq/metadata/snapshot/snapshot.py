@@ -1,18 +1,18 @@
 """Encode and decode the metadata image as one strict CBOR array.
 
     snapshot  = [version, cluster_id, index, brokers, topics, configs, producers, feature_level, groups, security]
-    broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level]
+    broker    = [id, incarnation, nonce, {purpose: [host, port]}, rack or null, fenced, level, disk_full, disk_stalled]
     topic     = [name, topic_id, configs, created_ms, [partition ...]]
     partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible,
                  null or [original, target, throttle, started_ms], [[removed broker, leader_epoch] ...]]
     producers = [next_id, [[producer_id, epoch] ...]]
     roster    = [added, draining, removed]; lists of broker ids, after `security`, unless all are empty
 
-See `group_snapshot` and `security_snapshot` for the last two fields. A partition omits its last two fields if they are
-empty. Version 5 is written from feature level 5 on, and version 4 before. So that older releases can read it, an image
-without `security` is written as version 3, or as version 2 if it has no `groups` either; these omit the fields. Version
-1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`. Brokers
-and topics are sorted by id, so the encoding is deterministic. Raft adds the checksums.
+See `group_snapshot` and `security_snapshot` for the last two fields. A broker or partition omits its last two fields
+if they are empty. Versions 5 and 6 are written at those feature levels, and version 4 before. So that older releases
+can read it, an image without `security` is written as version 3, or as version 2 if it has no `groups` either; these
+omit the fields. Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after
+`partition_epoch`. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds the checksums.
 """
 
 from __future__ import annotations
@@ -36,14 +36,15 @@ from flyq.metadata.snapshot.group_snapshot import GroupsRow, groups_fields, grou
 from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, MalformedCbor
-from flyq.model.feature_levels import REASSIGNMENT_LEVEL
+from flyq.model.feature_levels import DISK_STATE_LEVEL, REASSIGNMENT_LEVEL
 from flyq.model.security import NO_SECURITY
 
-VERSION = 5
+VERSION = 6
+_WITH_ROSTER = 5
 _WITH_SECURITY = 4
 _WITHOUT_SECURITY = 3
 _WITHOUT_GROUPS = 2
-_READABLE = (1, 2, 3, 4, 5)
+_READABLE = (1, 2, 3, 4, 5, 6)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -54,6 +55,8 @@ class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     rack: str | None
     fenced: bool
     level: int = 1
+    disk_full: bool = False
+    disk_stalled: bool = False
 
 
 class _Partition(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -104,7 +107,8 @@ def encode_image(image: MetadataImage) -> bytes:
     security = security_fields(image.security) if image.security.index else None
     if image.feature_level >= REASSIGNMENT_LEVEL:
         roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
-        return cbor.encode([VERSION, *content, groups, security, *([roster] if any(roster) else [])])
+        version = VERSION if image.feature_level >= DISK_STATE_LEVEL else _WITH_ROSTER
+        return cbor.encode([version, *content, groups, security, *([roster] if any(roster) else [])])
     if security is not None:
         return cbor.encode([_WITH_SECURITY, *content, groups, security])
     return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
@@ -112,7 +116,8 @@ def encode_image(image: MetadataImage) -> bytes:
 
 def _broker_fields(b: BrokerState) -> list[Any]:
     endpoints = {name: [at.host, at.port] for name, at in b.endpoints.items()}
-    return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level]
+    disk = [b.disk_full, b.disk_stalled]
+    return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level, *(disk if any(disk) else [])]
 
 
 def _partition_fields(p: PartitionState) -> list[Any]:
@@ -147,7 +152,7 @@ def decode_image(data: bytes) -> MetadataImage:
     topics = [_topic(topic) for topic in found.topics]
     by_name = {topic.name: topic for topic in topics}
     by_id = {topic.topic_id: topic for topic in topics}
-    if found.version < VERSION and (
+    if found.version < _WITH_ROSTER and (
         (found.version == _WITH_SECURITY) != (found.security is not None)
         or (found.version < _WITH_SECURITY and (found.version == _WITHOUT_SECURITY) != (found.groups is not None))
     ):
@@ -182,6 +187,8 @@ def _broker(found: _Broker) -> BrokerState:
         found.rack,
         found.fenced,
         found.level,
+        found.disk_full,
+        found.disk_stalled,
     )
 
 

@@ -42,4 +42,6 @@ class Preferred:
 def may_move(image: MetadataImage, state: PartitionState) -> bool:
     """Could the first replica lead, and does another one?"""
     first = state.replicas[0]
-    return state.leader is not None and state.leader != first and first in state.isr and first not in image.fenced
+    if first in image.fenced or first in image.impaired:
+        return False
+    return state.leader is not None and state.leader != first and first in state.isr
