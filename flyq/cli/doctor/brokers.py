@@ -9,6 +9,7 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
 from flyq.model import reasons as codes
+from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.units import format_size
 
@@ -71,10 +72,11 @@ def cluster_ids(facts: Facts) -> Iterator[Finding]:
 
 
 def versions(facts: Facts) -> Iterator[Finding]:
-    """The same program on all brokers, and what the cluster could do with it."""
+    """Check that all brokers run the same version and support the same feature level."""
+    levels = {broker.broker_id: broker.level for broker in facts.cluster.brokers} if facts.cluster else {}
     found: dict[str, list[str]] = {}
-    for one in _by_broker(facts).values():
-        found.setdefault(one.version, []).append(str(one.broker_id))
+    for broker_id, one in _by_broker(facts).items():
+        found.setdefault(_release(one.version, levels.get(broker_id)), []).append(str(broker_id))
     if len(found) > 1:
         seen = "; ".join(f"{version}: {some(sorted(brokers))}" for version, brokers in sorted(found.items()))
         advice = "upgrade all brokers to the same version"
@@ -86,8 +88,7 @@ def versions(facts: Facts) -> Iterator[Finding]:
             yield Finding(INFO, codes.VERSIONS, "versions", seen, "use the same CLI version as the brokers")
         else:
             yield Finding(OK, codes.VERSIONS, "versions", f"{version} everywhere")
-    if facts.cluster is not None and facts.cluster.brokers:
-        levels = {broker.broker_id: broker.level for broker in facts.cluster.brokers}
+    if facts.cluster is not None and levels:
         most, now = max(levels.values()), facts.cluster.feature_level
         if behind := sorted(str(broker_id) for broker_id, level in levels.items() if level < most):
             seen = f"the cluster is at {now}; brokers support levels up to {most}, except broker {some(behind)}"
@@ -95,6 +96,15 @@ def versions(facts: Facts) -> Iterator[Finding]:
             yield Finding(INFO, codes.FEATURE_LEVEL, "feature level", seen, advice)
         else:
             yield Finding(OK, codes.FEATURE_LEVEL, "feature level", f"{now}; all brokers support levels up to {most}")
+
+
+def _release(version: str, level: int | None) -> str:
+    """Correct the version of release 0.2.0, which reports 0.1.0 but supports a higher feature level."""
+    if version != "0.1.0":
+        return version
+    if level is None:
+        return "0.1.0 or 0.2.0"
+    return "0.2.0" if level >= KAFKA_LEVEL else version
 
 
 def accelerators(facts: Facts) -> Iterator[Finding]:

@@ -25,6 +25,7 @@ from flyq.model.messages.compaction import CompactionInfo
 from flyq.model.messages.index import IndexGap, IndexInfo
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reasons import CODES
+from flyq.version import __version__
 
 NOW = 1_800_000_000_000
 DAY = 86_400_000
@@ -52,7 +53,9 @@ def at(number: int, **changes: Any) -> c.BrokerDescription:
 
 
 def answered(broker: int, address: str = "h:7171", cluster_id: str = "c", **changes: Any) -> Probe:
-    return Probe(address, broker_id=broker, cluster_id=cluster_id, version=changes.pop("version", "0.1.0"), **changes)
+    return Probe(
+        address, broker_id=broker, cluster_id=cluster_id, version=changes.pop("version", __version__), **changes
+    )
 
 
 def wrong(found: Iterable[Finding]) -> list[tuple[str, str]]:
@@ -104,6 +107,27 @@ def test_versions_and_levels() -> None:
     assert "except broker 1" in level.seen
     same = Facts(bootstrap=[answered(1, version="9")], cluster=cluster(at(1)))
     assert wrong(doctor_brokers.versions(same)) == [(INFO, codes.VERSIONS)]
+
+
+@pytest.mark.parametrize(
+    ("running", "severity", "seen"),
+    [
+        ([("0.1.0", 3), ("0.1.0", 5)], WARNING, "0.1.0: 1; 0.2.0: 2"),
+        ([("0.3.0", 6), ("0.1.0", 5), ("0.1.0", 3)], WARNING, "0.1.0: 3; 0.2.0: 2; 0.3.0: 1"),
+        ([("0.1.0", 5), ("0.1.0", 5)], INFO, "brokers are 0.2.0, this command is 0.3.0"),
+        ([("0.1.0", 3), ("0.1.0", 3)], INFO, "brokers are 0.1.0, this command is 0.3.0"),
+        ([("0.1.0", None), ("0.3.0", None)], WARNING, "0.1.0 or 0.2.0: 1; 0.3.0: 2"),
+        ([("0.3.0", 6), ("0.3.0", 6)], OK, "0.3.0 everywhere"),
+    ],
+)
+def test_the_feature_level_identifies_the_release_that_misreports_its_version(running, severity, seen) -> None:
+    facts = Facts(
+        version="0.3.0",
+        advertised=[answered(n, version=version) for n, (version, _) in enumerate(running, 1)],
+        cluster=cluster(*(at(n, level=level) for n, (_, level) in enumerate(running, 1) if level)),
+    )
+    finding = next(doctor_brokers.versions(facts))
+    assert (finding.severity, finding.seen) == (severity, seen)
 
 
 # -- brokers ----------------------------------------------------------------------------------------------
