@@ -166,7 +166,7 @@ class BrokerCore:
             self.fail,
             topic_defaults=settings.topic_defaults,
             flush_threads=settings.flush_threads,
-            on_sync=self._counts.fsync.observe,
+            on_sync=self._flushed,
             room=self._room,
             housekeeping_seconds=settings.housekeeping_seconds,
             peers=control_plane.frames,
@@ -198,6 +198,11 @@ class BrokerCore:
             len(self._partitions.partitions),
             (loop.time() - began) * 1000,
         )
+
+    def _flushed(self, seconds: float) -> None:
+        self._counts.fsync.observe(seconds)
+        if self._control_plane is not None:
+            self._control_plane.flushed(seconds)
 
     def _make_control_plane(self, logs: LogManager) -> ControlPlane:
         settings = self._settings

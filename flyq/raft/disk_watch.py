@@ -33,6 +33,8 @@ class DiskWatch:
         self._room: int | None = None
         self._logged = float("-inf")
         self.on_sync: Callable[[float], None] = lambda seconds: None
+        self.on_full: Callable[[], object] = lambda: None
+        """Called when a cluster member's write begins to wait for space."""
 
     def take_room(self, size: int, unwritten: int) -> None:
         """Count `size` bytes that are about to be proposed, behind `unwritten` ones. Raises `StorageFull`: nothing
@@ -64,13 +66,13 @@ class DiskWatch:
     def _forget_room(self) -> None:
         self._room = None
 
-    def measure_sync(self) -> float:
-        """Seconds that the disk needs to make a small write durable: the worst of a few, 0 when it has no room for one.
+    def measure_sync(self, probes: int = SYNC_PROBES) -> float:
+        """Seconds that the disk needs to make a small write durable: the worst of `probes`, or 0 without room for them.
         Blocks. Raises `OSError`."""
         path = f"{self._folder}/probe.tmp"
         try:
-            check_room(self._fs, path, SYNC_PROBES * PROBE_BYTES)
-            return self._probe(path)
+            check_room(self._fs, path, probes * PROBE_BYTES)
+            return self._probe(path, probes)
         except StorageFull:
             return 0.0
         except OSError as error:
@@ -78,11 +80,11 @@ class DiskWatch:
                 raise
             return 0.0
 
-    def _probe(self, path: str) -> float:
+    def _probe(self, path: str, probes: int) -> float:
         worst = 0.0
         file = self._fs.open_append(path)
         try:
-            for _ in range(SYNC_PROBES):
+            for _ in range(probes):
                 started = self._clock.monotonic()
                 file.append([bytes(PROBE_BYTES)])
                 file.sync()

@@ -213,6 +213,7 @@ class ClusterNode:
     def _disk_full(self) -> None:
         if self._driver is not None:
             self._driver.disk_full()
+            self.disk.on_full()
 
     async def _close_transport(self) -> None:
         if self._closing is None:
@@ -257,6 +258,16 @@ class ClusterNode:
         """Waits until a leader is known; None when the node stops before."""
         await self._live().until(lambda: self.leader() is not None)
         return self.leader()
+
+    def successors(self) -> list[int]:
+        """The connected voters that could take over from this leader, most current first (RF8)."""
+        machine = self._live().engine.machine
+        able = [node for node, progress in machine.progress.items() if not progress.rejoin and machine.peers[node].life]
+        return sorted(able, key=lambda node: (-machine.progress[node].match, node))
+
+    def begin_transfer(self, target: int) -> None:
+        """Start to transfer leadership, without waiting for the result."""
+        self._live().handle(TransferRequest(target))
 
     def set_incarnation(self, incarnation: int) -> None:
         """The broker had to take a higher one (B1): links made from now on show it."""

@@ -57,6 +57,15 @@ class ReplicaContext:
         """Why nothing is appended now; empty = it is."""
         return self.room.message() if self.room is not None and self.room.full else ""
 
+    @property
+    def disk_low(self) -> bool:
+        """Whether space is so short that deleted records must be removed without delay (S7)."""
+        return self.room is not None and (self.room.full or self.room.low)
+
+    def admit(self, size: int) -> bool:
+        """Whether `size` bytes of records may be appended (S7)."""
+        return self.room is None or self.room.admit(size)
+
     def met_full_disk(self) -> None:
         """An append found no space: all wait until there is some (L2)."""
         if self.room is not None:

@@ -108,6 +108,8 @@ class PartitionDirectory:
         state = self.image.partition(partition_id)
         if state is not None and self._broker_id not in state.replicas:
             return True
+        if state is not None and state.leader != self._broker_id and self._broker_id in self.image.impaired:
+            return True  # M12: the partition does not depend on this replica
         if partition_id in self.offline:
             raise PartitionOffline(f"partition {partition_id} is offline: {self.offline[partition_id].message}")
         partition = self.online.get(partition_id)

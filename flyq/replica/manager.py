@@ -147,6 +147,15 @@ class PartitionManager:
         """Why directories of deleted partitions are still on disk."""
         return self._log_dirs.removal_errors
 
+    @property
+    def disk_full(self) -> bool:
+        """Whether records are refused for lack of space (S7)."""
+        return bool(self.context.disk_full)
+
+    def oldest_write_age(self) -> float:
+        """Seconds for which the oldest flush or step has been pending (B6)."""
+        return 0.0 if self.driver is None else self.driver.runner.oldest_write_age()
+
     # -- start --------------------------------------------------------------------------------------------
 
     async def open(self, image: MetadataImage) -> OpenReport:
@@ -177,6 +186,7 @@ class PartitionManager:
         """
         self.directory.image = image
         shared = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
+        shared.admit = self.context.admit
         shared.lease = lease or EndlessLease(shared.incarnation)
         self.driver = ReplicationDriver(
             self.context, shared, self._peers, self._propose, self._advanced, self.directory.notify
@@ -373,6 +383,8 @@ class PartitionManager:
         """Return when every delta so far is carried out, new configurations included. Raises `RequestTimedOut`."""
         try:
             async with asyncio.timeout(timeout):
+                if self._broker_id in self.directory.image.impaired:
+                    return  # M12: its disk may not respond, and other brokers lead
                 await self._changes.all_done()
                 await self.directory.until(lambda: all(p.replica.configured for p in self.directory.online.values()))
         except TimeoutError:

@@ -32,7 +32,7 @@ from flyq.storage.compaction.cleaner import Prepared
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
-from flyq.storage.segment.retention import segments_to_delete
+from flyq.storage.segment.retention import limits_within_segment, segments_to_delete
 
 T = TypeVar("T")
 
@@ -175,6 +175,12 @@ class Partition:
         """A8: whether a new replica is making progress with this log."""
         return not all(self.copies().values())
 
+    @property
+    def keeps_tombstones(self) -> bool:
+        """S8: whether a follower is catching up. Removing a tombstone could make it start again (F6)."""
+        role = self.replica.role
+        return isinstance(role, Leader) and role.pusher.is_catching_up(self._context.clock.monotonic())
+
     # -- produce ------------------------------------------------------------------------------------------
 
     def produce(
@@ -190,8 +196,9 @@ class Partition:
         `FencedLeaderEpoch`, `NotReady`, `LogClosed`, what `Leader.produce` raises, and what P3 says to batches with a
         producer id; so may the future."""
         self._check_epoch(leader_epoch, restore)
-        if full := self._context.disk_full:
-            raise StorageFull(full)
+        if not self._context.admit(len(data)):
+            self._resign_for_full_disk()
+            raise StorageFull(self._context.disk_full)
         driver, pending = self._driver, Pending()
         driver.engine.produce(self.id, pending, data, batches, acks, driver.now())
         driver.act()
@@ -200,6 +207,13 @@ class Partition:
         except StorageFull:
             self._context.met_full_disk()
             raise
+
+    def _resign_for_full_disk(self) -> None:
+        """L2: until the metadata shows the full disk (M12), each refusal asks for a new leader."""
+        driver = self._driver
+        if self.leads and len(self.replica.state.isr) > 1 and driver.shared.me not in driver.shared.image.impaired:
+            self.replica.leader.resign(driver.now())
+            driver.act()
 
     # -- reads --------------------------------------------------------------------------------------------
 
@@ -297,13 +311,13 @@ class Partition:
         more = await self._retain(now.wall_ms)  # first, because a roll needs disk space
         if self.replica.store.busy is None and self._closed is None:
             log.expire_producers()
-            if log.roll_due(now.wall_ms):
+            if log.roll_due(now.wall_ms, disk_low=context.disk_low):
                 self.replica.roll()
                 self._driver.act()
                 await self._driver.runner.idle(self.id)
                 more = await self._retain(now.wall_ms)
         if log.has_deleted and not log.closed:
-            await context.run(log.purge_deleted, now.wall_ms)
+            await context.run(log.purge_deleted, now.wall_ms, at_once=context.disk_low)
         until = context.clock.monotonic() + REINDEX_SECONDS
         while log.stale_segments() and not log.closed:
             await context.run(log.reindex_step)
@@ -317,14 +331,24 @@ class Partition:
         if self._closed is not None or not self.leads or self.replica.store.busy is not None or len(log.segments) < 2:
             return False
         chosen = segments_to_delete(log, wall_ms)
-        if not chosen.segments:
+        start = chosen.next_offset if chosen.segments else await self._start_within_segment(wall_ms)
+        if start <= log.log_start_offset and not chosen.segments:
             return False
         leader = self._driver.engine.leader(self.id)
         if leader.serving:
-            leader.move_start(chosen.next_offset, self._driver.now())
+            leader.move_start(start, self._driver.now())
             self._driver.act()
             await self._driver.runner.idle(self.id)
         return chosen.more
+
+    async def _start_within_segment(self, wall_ms: int) -> int:
+        """The offset inside the oldest segment at which retention lets the log start, or 0."""
+        log, role = self.log, self.replica.role
+        limits = limits_within_segment(log, wall_ms, disk_low=self._context.disk_low)
+        if limits is None:
+            return 0
+        start = await self._context.run(log.locate_retained, limits)
+        return start if self._closed is None and self.replica.role is role else 0
 
     async def swap(self, prepared: Prepared) -> bool:
         """S8: put a compacted segment in place as soon as the log is at rest. False = the log is not the one any more

@@ -21,7 +21,7 @@ from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
 
-_CUTS = MoveStart | Truncate | Reset
+_CUTS = MoveStart | Roll | Truncate | Reset
 
 StepDone = Callable[[PartitionId, Step, Any], None]
 
@@ -29,6 +29,7 @@ StepDone = Callable[[PartitionId, Step, Any], None]
 class _Flush(NamedTuple):
     step: Sync
     log: Log
+    began: float
 
 
 class StepRunner:
@@ -41,6 +42,7 @@ class StepRunner:
         self._loop = asyncio.get_running_loop()
         self._queues: dict[PartitionId, deque[Step]] = {}
         self._flushes: dict[PartitionId, _Flush] = {}
+        self._began: dict[PartitionId, float] = {}
         self._idle: dict[PartitionId, list[asyncio.Future[None]]] = {}
         self._stopped = False
 
@@ -57,6 +59,11 @@ class StepRunner:
             return
         self._queues[partition] = deque()
         self._begin(partition, step)
+
+    def oldest_write_age(self) -> float:
+        """Seconds for which the oldest running step or flush has been pending, or 0."""
+        now = self._context.clock.monotonic()
+        return now - min((*self._began.values(), *(flush.began for flush in self._flushes.values())), default=now)
 
     async def idle(self, partition: PartitionId) -> None:
         """Return when no step of this partition runs or waits."""
@@ -80,6 +87,7 @@ class StepRunner:
         if log is None:  # removed meanwhile
             self._next(partition)
             return
+        self._began[partition] = self._context.clock.monotonic()
         task = self._loop.create_task(self._context.run(self._perform, log, step))
         task.add_done_callback(partial(self._performed, partition, step))
 
@@ -94,6 +102,7 @@ class StepRunner:
         return result
 
     def _performed(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
+        del self._began[partition]
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._context.on_fatal(_defect(partition, step, error))
@@ -127,7 +136,7 @@ class StepRunner:
         log = self._log_of(partition)
         if log is None:
             return
-        self._flushes[partition] = _Flush(step, log)
+        self._flushes[partition] = _Flush(step, log, self._context.clock.monotonic())
         try:
             self._context.flusher.submit(log, partial(self._context.call_soon, self._flushed, partition, step))
         except (StorageFailed, LogClosed):

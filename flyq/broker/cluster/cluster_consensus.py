@@ -181,8 +181,8 @@ class ClusterConsensus:
             applied = await self._ask(here, there, deadline, _NOTHING_DONE)
         except (*_NOT_KNOWN, TimeoutError) as error:
             raise OutcomeUnknown(
-                f"the controller did not respond ({error or 'timed out'}); it is not known whether the command took "
-                "effect: check the current state"
+                f"the controller did not respond ({str(error) or 'timed out'}); it is not known whether the command "
+                "took effect: check the current state"
             ) from error
         if isinstance(applied.result, Reply):
             await self._wait.until(applied.index, deadline)

@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, Links, Partitions
+from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.membership import Membership
 from flyq.broker.cluster.metadata_watch import MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
@@ -100,7 +101,8 @@ class ClusterControlPlane(ControlPlane):
             incarnation=context.logs.life.incarnation,
             clock=context.clock,
         )
-        self._node.disk.on_sync = context.on_journal_sync
+        self._node.disk.on_sync = self._journal_flushed
+        self._node.disk.on_full = lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve)
         self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
         self.consensus = self._consensus
         self.raft = NodeRaft(self._node)
@@ -113,6 +115,8 @@ class ClusterControlPlane(ControlPlane):
         self._membership = Membership(
             self._node, parts.network, context.clock, lambda: self.machine.image, self._controller_proposals
         )
+        self._disk = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
+        self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._membership.peer_refused)
         self._dispatcher.serve(Method.BEAT, self._membership.answer_beat)
         self._dispatcher.serve(Method.PROPOSE, self._consensus.answer_propose)
@@ -140,7 +144,7 @@ class ClusterControlPlane(ControlPlane):
 
     def follow(self, partitions: Partitions) -> None:
         super().follow(partitions)
-        self._dispatcher.partitions = partitions
+        self._dispatcher.partitions = self._partitions = partitions
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
         """See `ControlPlane`. Heartbeats start first, so that the controller does not fence the new incarnation."""
@@ -158,6 +162,8 @@ class ClusterControlPlane(ControlPlane):
         await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
         self._watch.registered(context.logs.life)
+        if self._partitions is not None:
+            self._disk.start(self._partitions, context.logs.life.incarnation)
         await asyncio.to_thread(self._voter_check.store)
         await self._membership.answered(ANSWER_SECONDS)  # or its first requests would find no lease
         return self._lease
@@ -203,6 +209,20 @@ class ClusterControlPlane(ControlPlane):
 
     def serve(self, method: Method, handler: CallHandler) -> None:
         self._dispatcher.serve(method, handler)
+
+    def flushed(self, seconds: float) -> None:
+        self._disk.detector.write_finished(seconds)
+
+    def _journal_flushed(self, seconds: float) -> None:
+        self._context.on_journal_sync(seconds)
+        self.flushed(seconds)
+
+    def _release_reserve(self) -> None:
+        """S7: a follower's entries are already proposed, and the next may be the one that frees space."""
+        try:
+            self._context.make_room()
+        except OSError as error:
+            _log.warning("could not release the disk reserve: %s", error)
 
     def not_ready(self) -> Sequence[str]:
         reasons = []
@@ -265,6 +285,7 @@ class ClusterControlPlane(ControlPlane):
             )
 
     async def stop(self) -> None:
+        await self._disk.stop()
         await self._membership.stop()
         await self._controller_proposals.stop()
         try:

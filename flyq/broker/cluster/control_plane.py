@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.broker.cluster.disk_monitor import Replicas
 from flyq.broker.cluster.metadata_watch import MetadataWatch, Told
 from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
 from flyq.broker.cluster.proposals import Proposals
@@ -62,7 +63,7 @@ class Links(NamedTuple):
     refused: int
 
 
-class Partitions(FrameReceiver, Protocol):
+class Partitions(FrameReceiver, Replicas, Protocol):
     """The partitions of this broker; `flyq.replica.manager.PartitionManager` is the real one."""
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
@@ -107,6 +108,9 @@ class ControlPlane(ABC):
 
     def serve(self, method: Method, handler: CallHandler) -> None:  # noqa: B027
         """Route calls from other brokers to `handler`."""
+
+    def flushed(self, seconds: float) -> None:  # noqa: B027
+        """Record the duration of a flush of a log (B6)."""
 
     def has_heirs(self) -> bool:
         """Whether another broker can take over the partitions that this one leads."""

@@ -158,7 +158,7 @@ class Membership:
         """BEAT. Raises `NotLeader`, `MalformedCbor`, `InvalidRequest`."""
         beat = decode_beat(body)
         if not self._heard(peer, beat, self._clock.monotonic()):
-            raise NotLeader("this broker is not the confirmed controller")
+            raise NotLeader("this broker is not the confirmed controller, or the sender's metadata is outdated")
         answered: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
         answered.set_result((cbor.encode([beat.number]), ()))
         return answered
@@ -170,10 +170,7 @@ class Membership:
 
     def _heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
         sessions = self._judging(now)
-        if sessions is None:
-            return False
-        sessions.heard(broker, beat, now)
-        return True
+        return sessions is not None and sessions.heard(broker, beat, now)
 
     def _judging(self, now: float) -> Sessions | None:
         """The judge, while this node leads Raft for certain; a new one for each time that it does."""

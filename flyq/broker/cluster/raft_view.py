@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from flyq.model.errors import InvalidRequest, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
 from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
 from flyq.raft.interfaces import Consensus
-from flyq.raft.machine_types import Role, TransferRequest
+from flyq.raft.machine_types import Role
 
 if TYPE_CHECKING:
     from flyq.raft.core.machine import Machine
@@ -142,15 +142,14 @@ class NodeRaft:
             raise NotLeader(f"{told}, not broker {machine.id}", {} if leader is None else {"leader": leader})
         if target == machine.id:
             return target
-        # who is connected and no stranger to the log may follow (RF8)
-        able = {node: p.match for node, p in machine.progress.items() if not p.rejoin and machine.peers[node].life}
+        able = self._node.successors()
         if target is not None and target not in able:
             raise NotAvailable(
                 f"broker {target} cannot lead Raft now: it is not connected to the leader, or is rejoining"
             )
         if not able:
             raise NotAvailable("cannot transfer leadership: no other node is connected to the Raft leader")
-        return target if target is not None else max(able, key=lambda node: (able[node], -node))
+        return target if target is not None else able[0]
 
     async def transfer(self, target: int | None, timeout: float) -> int:
         """See `RaftView`. The election that follows may choose another than the target; what is returned says who."""
@@ -159,7 +158,7 @@ class NodeRaft:
         if heir == machine.id:
             return heir
         driver, term = self._node.driver, machine.term
-        driver.handle(TransferRequest(heir))
+        self._node.begin_transfer(heir)
         try:
             async with asyncio.timeout(timeout):
                 await driver.until(lambda: machine.leader is not None and machine.term > term)

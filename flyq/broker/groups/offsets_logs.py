@@ -34,6 +34,8 @@ CONFIG = TopicConfig(flush_policy="os", segment_bytes=16 * MIB, retention_ms=-1)
 OLD_BYTES = 8 * MIB
 """A log that has grown by so much, and to three times what it was when it was written anew, is written anew."""
 RETRY_SECONDS = 1.0
+MAX_QUEUED = 10_000
+"""Commits go on while the disk is full or hung. Beyond so many, the logs are rebuilt afterwards."""
 
 
 class OffsetsLogs:
@@ -78,6 +80,9 @@ class OffsetsLogs:
             self._stale.update(partition.number for partition in after.groups.partitions)
             self._queue.clear()
         self._queue.extend(delta.appended)
+        if len(self._queue) > MAX_QUEUED:
+            self._stale.update(record.partition for record in self._queue)
+            self._queue.clear()
         if delta.restored or delta.appended or not self.partitions:
             self._changed.set()
 
@@ -152,7 +157,11 @@ class OffsetsLogs:
             except StorageFull as error:
                 self._context.met_full_disk()
                 _log.warning("an offsets log is waiting for disk space: %s", error.message)
-                asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)
+                while True:
+                    await asyncio.sleep(RETRY_SECONDS)
+                    if not self._context.disk_full:
+                        break
+                self._changed.set()
             except FlyqError as error:
                 _log.error("an offsets log could not be written: %s", error.message)
                 asyncio.get_running_loop().call_later(RETRY_SECONDS, self._changed.set)

@@ -20,7 +20,7 @@ from flyq.telemetry.metrics import one
 _log = logging.getLogger("flyq.broker")
 
 _TICK_SECONDS = 0.5
-_DISK_SECONDS = 5.0
+_DISK_SECONDS = 1.0
 
 
 class ProcessMonitor:
@@ -36,6 +36,7 @@ class ProcessMonitor:
         self._pressure = SlowClientEvictor(registry)
         self._tick: asyncio.TimerHandle | None = None
         self._disk_due = 0.0
+        self._looking: asyncio.Future[None] | None = None
         self._collection_began = 0.0
         self._process: dict[str, float] = {}
         self.disk: tuple[int, int] | None = None
@@ -57,9 +58,9 @@ class ProcessMonitor:
         now = self._loop.time()
         self._counts.loop_lag.observe(max(0.0, now - due))
         self._pressure.look(now)
-        if now >= self._disk_due:
+        if now >= self._disk_due and (self._looking is None or self._looking.done()):  # the disk may hang
             self._disk_due = now + _DISK_SECONDS
-            self._loop.run_in_executor(self._workers, self._look_at_disk)
+            self._looking = self._loop.run_in_executor(self._workers, self._look_at_disk)
         self._plan()
 
     def _collecting(self, phase: str, info: dict[str, int]) -> None:

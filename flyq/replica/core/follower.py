@@ -23,6 +23,7 @@ from flyq.model.errors import (
     FlyqError,
     InvalidBatch,
     StorageFailed,
+    StorageFull,
 )
 from flyq.records.builder import clip_hole
 from flyq.records.header import BatchHeader, parse_header
@@ -220,10 +221,24 @@ class Follower:
         if first_new < len(batches):
             begin = max(log_end, log_start)
             data, fresh = clipped(memoryview(push.data), batches[first_new:], begin)
-            if not self._append(data, fresh, now):
-                return False
+            if not self._shared.admit(len(data)):
+                return self._refuse_records(push)
+            try:
+                if not self._append(data, fresh, now):
+                    return False
+            except StorageFull:
+                return self._refuse_records(push)
         end = batches[-1][1].next_offset if batches else push.prev_offset + 1
         self._matched(push, max(end, log_start), now)
+        return True
+
+    def _refuse_records(self, push: PartitionPush) -> bool:
+        """S7: without room for the batches, still follow the log start, which frees space. The local log was verified
+        up to its end. An acknowledgement would only bring the same batches again at once."""
+        log = self._store.log
+        self.matched = max(self.matched, log.log_end_offset)
+        log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
+        self._start_wanted = max(self._start_wanted, push.log_start)
         return True
 
     def _append(self, data: memoryview, batches: Batches, now: Now) -> bool:

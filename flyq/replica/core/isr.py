@@ -120,6 +120,12 @@ def may_join(
     return position >= high_watermark and position >= first_own and progress.log_start >= log_start
 
 
+def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], min_insync: int) -> set[int]:
+    """L7: impaired followers would delay every write, so they belong to the ISR only while it needs them to reach M."""
+    healthy = {broker for broker in isr if broker not in impaired}
+    return healthy | {me} if len(healthy) >= min_insync else set(isr)
+
+
 def must_leave(progress: Progress, log_end: int, now: float) -> bool:
     """L7: not caught up for too long."""
     return progress.matched < log_end and now - progress.caught_up_at > LAG_SECONDS

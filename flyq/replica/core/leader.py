@@ -32,6 +32,7 @@ from flyq.replica.core.isr import (
     must_leave,
     new_high_watermark,
     quorum,
+    without_impaired,
 )
 from flyq.replica.core.messages import NONE, PartitionAck
 from flyq.replica.core.outputs import FlushAll, MoveStart, Now, ReadAhead, Step, WriteOutcome
@@ -109,6 +110,8 @@ class Leader:
         `PartitionOverloaded`."""
         if not self.serving:
             raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
+        if acks == ACKS_ALL and self._shared.image.impaired:
+            self._check_room()
         if acks == ACKS_ALL and len(self.state.isr) < self.min_insync:
             raise NotEnoughReplicas(
                 f"partition {self._store.id} has {len(self.state.isr)} in-sync replicas, but {self.min_insync} are "
@@ -125,6 +128,16 @@ class Leader:
             self.produce_queue.reached(self._written(self._store.own), self._acknowledgeable())
         if self.produce_queue.full_since != full:
             self.resign(now)
+
+    def _check_room(self) -> None:
+        """L2: a write that too few replicas can store would only push them out of the ISR."""
+        brokers = self._shared.image.brokers
+        full = [broker for broker in self.state.replicas if broker in brokers and brokers[broker].disk_full]
+        if full and len(set(self.state.isr).difference(full)) < self.min_insync:
+            raise StorageFull(
+                f"partition {self._store.id} needs {self.min_insync} in-sync replicas with free space, but the disks "
+                f"of brokers {full} are full; delete topics or records, lower retention, or free space"
+            )
 
     def _appended(self, now: Now) -> None:
         self._pump()
@@ -231,6 +244,9 @@ class Leader:
                 ):
                     wanted = set(isr) if wanted is None else wanted
                     wanted.add(broker)
+            if impaired := self._shared.image.impaired:
+                wanted = without_impaired(wanted or isr, self._shared.me, impaired, self.min_insync)
+                wanted = None if wanted == set(isr) else wanted
             if wanted is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
                 wanted = set(isr)  # A4
             if wanted is not None:
@@ -348,11 +364,12 @@ class Leader:
             self._store.exclusive(MoveStart(self._wanted_start, self.leader_epoch))
 
     def _answer_starts(self) -> None:
-        """L10: when |ISR| >= M and all of Q have acknowledged it."""
-        if len(self.state.isr) < self.min_insync:
+        """L10: respond when at least M replicas, including all that could be elected, have stored the new start."""
+        if len(self.state.isr) + len(self.state.elr) < self.min_insync:
             return
+        eligible = self._members.union(self.state.elr)
         start = self._store.log.log_start_offset
-        reached = least(start, self._shared.me, self._members, lambda b: self.pusher.followers[b].log_start)
+        reached = least(start, self._shared.me, eligible, lambda b: self.pusher.followers[b].log_start)
         for entry in [entry for entry in self._starts if entry[0] <= reached]:
             self._starts.remove(entry)
             self._store.out.answers.append(WriteOutcome(entry[1], start, start))

@@ -36,11 +36,13 @@ class Progress:
         "in_flight",
         "in_flight_bytes",
         "incarnation",
+        "last_matched",
         "log_start",
         "look_at",
         "mark_end",
         "mark_time",
         "matched",
+        "moved_at",
         "next",
         "not_before",
         "probing",
@@ -73,6 +75,8 @@ class Progress:
         """From then on a high watermark is worth a push of its own."""
         self.caught_up_at = self.mark_time = now
         self.mark_end = log_end
+        self.last_matched, self.moved_at = NONE, now
+        """The latest `matched` that it reported, which a reset lowers, and when that last changed."""
         self.copy: Copy | None = None
         """Set while a reassignment is adding this follower."""
 

@@ -6,6 +6,7 @@ from operator import attrgetter
 
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog
+from flyq.model.limits import KIB
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, Copy
 from flyq.replica.core.isr import quorum
@@ -17,6 +18,9 @@ from flyq.replica.core.store import FOREVER, Store
 from flyq.replica.core.tail import BatchRange
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows, encode_snapshot
+
+IMPAIRED_PUSH_BYTES = 16 * KIB
+"""A follower with a full disk drops each push, which is then sent again."""
 
 _NOTHING = b""
 _NEXT = attrgetter("next")
@@ -85,6 +89,13 @@ class Pusher:
             return NONE
         return progress.flushed if self._store.policy == "group" else progress.matched
 
+    def is_catching_up(self, now: float) -> bool:
+        """S8: whether a live follower outside the quorum has recently stored more of the log."""
+        return any(
+            broker not in self._members and not self._shared.is_fenced(broker) and now - each.moved_at < STALLED_SECONDS
+            for broker, each in self.followers.items()
+        )
+
     def flushed(self, broker: int) -> int:
         """What the follower has on its disk, `NONE` = unheard of (L6)."""
         progress = self.followers.get(broker)
@@ -107,7 +118,7 @@ class Pusher:
     def pump_one(self, peer: int, progress: Progress, now: Now) -> None:
         """The same for one."""
         log = self._store.log
-        while progress.next < log.log_end_offset and progress.may_send(now.seconds):
+        while max(progress.next, log.log_start_offset) < log.log_end_offset and progress.may_send(now.seconds):
             try:
                 if not self._push_data(peer, progress, now):
                     return
@@ -133,6 +144,8 @@ class Pusher:
         log, size = self._store.log, self._shared.limits.push_bytes
         if throttled and progress.copy is not None and progress.copy.throttle is not None:
             size = min(size, THROTTLED_PUSH_BYTES)
+        if throttled and peer in self._shared.image.impaired:
+            size = min(size, IMPAIRED_PUSH_BYTES)
         offset = max(progress.next, log.log_start_offset)
         found: ReadResult | BatchRange | None = None
         if not self._must_be_read(offset):
@@ -239,6 +252,8 @@ class Pusher:
         end = self._store.log.log_end_offset
         if ack.matched > end:
             return False  # nobody can match what is not there
+        if ack.matched != progress.last_matched:
+            progress.last_matched, progress.moved_at = ack.matched, now.seconds
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
         if progress.copy is not None and sender not in self._members:

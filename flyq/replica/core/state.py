@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from flyq.metadata.image.image import MetadataImage
@@ -40,6 +42,8 @@ class ReplicationState:
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
         self.copying = Copying()
+        self.admit: Callable[[int], bool] = lambda size: True
+        """S7: whether the disk has room for so many bytes of records."""
 
     def set_image(self, image: MetadataImage) -> None:
         """Apply newer metadata."""

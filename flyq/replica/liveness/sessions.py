@@ -13,6 +13,8 @@ from flyq.replica.core.lease import BrokerHeartbeat
 SESSION_SECONDS = 1.5
 REFUSED_SECONDS = 0.3
 """A reset connection and refused reconnects for that long show that no process is there."""
+STALE_SECONDS = 4.0
+"""A broker that is behind and applies nothing for that long counts as silent: it acts on outdated metadata."""
 TICK_SECONDS = 0.1
 AGAIN_SECONDS = 0.5
 """A proposal that metadata does not show yet is repeated after that."""
@@ -21,7 +23,7 @@ AGAIN_SECONDS = 0.5
 class _Session:
     """What is known of one broker. `until`: its session ends then."""
 
-    __slots__ = ("applied_index", "incarnation", "proposed_at", "refused_at", "registered", "until")
+    __slots__ = ("applied_index", "behind_since", "incarnation", "proposed_at", "refused_at", "registered", "until")
 
     def __init__(self, until: float) -> None:
         self.until = until
@@ -29,6 +31,8 @@ class _Session:
         self.registered: int | None = None
         """The incarnation that metadata showed when it was judged last."""
         self.applied_index = 0
+        self.behind_since: float | None = None
+        """Since when it has been behind the controller without applying anything."""
         self.refused_at: float | None = None
         self.proposed_at = float("-inf")
 
@@ -44,13 +48,18 @@ class Sessions:
         self._sessions: dict[int, _Session] = {}
         self._fenced_at: dict[int, int] = {}
 
-    def heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> None:
-        """A heartbeat has come. It may belong to a life that metadata does not show yet, or no longer."""
+    def heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
+        """Record a heartbeat, and return whether to respond. The metadata may show another incarnation."""
         session = self._session(broker)
         if beat.incarnation < session.incarnation:
-            return
+            return True
+        if (beat.incarnation, beat.applied_index) != (session.incarnation, session.applied_index):
+            session.behind_since = None
+        elif session.behind_since is not None and now - session.behind_since >= STALE_SECONDS:
+            return False
         session.incarnation, session.applied_index = beat.incarnation, beat.applied_index
         session.until, session.refused_at = now + SESSION_SECONDS, None
+        return True
 
     def refused(self, broker: int, now: float) -> None:
         """Its connection was reset and it takes no new one."""
@@ -78,6 +87,10 @@ class Sessions:
                 # a new life has just registered, through Raft: it is there, and its first heartbeat is on its way
                 session.until, session.refused_at = max(session.until, now + SESSION_SECONDS), None
             session.registered = broker.incarnation
+            if session.applied_index >= image.index:
+                session.behind_since = None
+            else:
+                session.behind_since = now if session.behind_since is None else session.behind_since + late
             command = self._check_session(image, broker, session, now)
             if command is not None and now - session.proposed_at >= AGAIN_SECONDS:
                 session.proposed_at = now

@@ -12,6 +12,7 @@ import secrets
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import NamedTuple, ParamSpec, TypeVar
 
 from flyq.model.errors import BrokerShuttingDown, CorruptLog, FlyqError, LogClosed, StorageFailed
@@ -25,7 +26,7 @@ from flyq.replica.partition import Partition
 from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassReport
 from flyq.storage.compaction.key_map import SALT_SIZE
-from flyq.storage.compaction.strategy import segments_on_demand, segments_to_compact
+from flyq.storage.compaction.strategy import CompactionView, segments_on_demand, segments_to_compact
 from flyq.storage.log.log import Log
 
 P = ParamSpec("P")
@@ -149,8 +150,9 @@ class Compactor:
             and partition.id not in self._not_before
             and not partition.is_being_copied
         ]
-        if found:
-            self._task = self._loop.create_task(self._round(found), name="flyq-compaction")
+        trims = [p for p in partitions if p.log.may_trim and p.id not in self._not_before]
+        if found or trims:
+            self._task = self._loop.create_task(self._round(found, trims), name="flyq-compaction")
 
     async def idle(self) -> None:
         """Return when no round is under way."""
@@ -165,7 +167,9 @@ class Compactor:
         await self.idle()
         await asyncio.to_thread(self._pool.shutdown)
 
-    async def _round(self, partitions: Iterable[Partition]) -> None:
+    async def _round(self, partitions: Iterable[Partition], trims: Iterable[Partition] = ()) -> None:
+        for partition in trims:
+            await self._guarded(partition, self._trim(partition))
         await self._do_asked()
         wanted: list[_Candidate] = []
         for partition in partitions:
@@ -198,7 +202,7 @@ class Compactor:
             self._attempted = self.running = None
 
     async def _on_demand(self, partition: Partition) -> None:
-        view = await self._run(partition.log.compaction_view, self._context.clock.wall_ms())
+        view = await self._view(partition, self._context.clock.wall_ms())
         if segments := segments_on_demand(view) if partition.config.compacts else 0:
             await self._compact(partition, segments)
         else:
@@ -236,10 +240,21 @@ class Compactor:
 
     # -- one log ------------------------------------------------------------------------------------------
 
+    async def _trim(self, partition: Partition) -> None:
+        """S7: free the deleted part of the oldest segment. It runs here because it writes the same files as a pass."""
+        log = partition.log
+        prepared = await self._context.run_freeing(partial(log.prepare_trim, self._pace(log)), self._run)
+        if prepared is not None and not await partition.swap(prepared):
+            raise Abandoned
+
+    async def _view(self, partition: Partition, now_ms: int) -> CompactionView:
+        view = await self._run(partition.log.compaction_view, now_ms)
+        return view._replace(tombstones_due=False) if partition.keeps_tombstones else view
+
     async def _look(self, partition: Partition) -> tuple[float, int]:
         """How dirty a log is, and how many of its segments to compact now."""
         log, now_ms = partition.log, self._context.clock.wall_ms()
-        view = await self._run(log.compaction_view, now_ms)
+        view = await self._view(partition, now_ms)
         return view.dirty_ratio, segments_to_compact(view, log.config, now_ms)
 
     async def _compact(self, partition: Partition, segments: int) -> None:
@@ -252,6 +267,7 @@ class Compactor:
             budget=self._settings.memory,
             salt=secrets.token_bytes(SALT_SIZE),
             pace=self._pace(log),
+            keep_tombstones=partition.keeps_tombstones,
         )
         self.running = Running(partition.id, done.report, began)
         await self._run(done.learn)

@@ -16,8 +16,9 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, StorageFull, UnsupportedCodec
 from flyq.records.header import BatchHeader
 from flyq.records.reader import decode_columns, record_offsets
+from flyq.records.rewrite import emptied_batch
 from flyq.storage.compaction.key_map import MOST_SPAN, KeyMap, slots_for
-from flyq.storage.compaction.record_filter import CompactionFilter
+from flyq.storage.compaction.record_filter import CompactionFilter, Written
 from flyq.storage.compaction.strategy import fits
 from flyq.storage.compaction.swap_writer import SwapWriter
 from flyq.storage.files.failures import storage_error
@@ -146,9 +147,9 @@ class CompactionPass:
             self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
         )
         writer = SwapWriter(source.fs, source.folder, left[0], source.new_segment(left[0].base_offset), self._wrote)
-        try:
+        with self._writing(writer, left[0]):
             while True:
-                self._check_room(sources[-1])
+                self._check_room(sources[-1].size)
                 for header, batch in self._batches(sources[-1], sources[-1].base_offset):
                     for written in thinner.feed(header, batch):
                         writer.add(written)
@@ -162,24 +163,43 @@ class CompactionPass:
             for written in thinner.end():
                 writer.add(written)
             fresh = writer.finish()
-        except OSError as error:
-            with contextlib.suppress(OSError):
-                writer.abandon()
-            if sources[0].retired:  # the folder may be gone with the partition
-                raise Abandoned from None
-            raise storage_error(error, f"compacting {source.folder}") from error
-        except BaseException:
-            writer.abandon()
-            raise
         self.last_tombstone = max(self.last_tombstone, thinner.last_tombstone)
         self._count(sources, thinner, fresh)
         if fresh is None:
             return sources, None
         return sources, Prepared(tuple(sources), fresh, source.generation, thinner.horizon)
 
-    def _check_room(self, segment: Segment) -> None:
+    def trim(self, kept_bytes: int) -> Prepared | None:
+        """Instead of compacting, empty the batches of the oldest segment that lie below the log start (S7). Their
+        headers stay, because producer state is derived from them."""
+        source, segment = self.source, self.source.segments[0]
+        self._check_room(kept_bytes)
+        writer = SwapWriter(source.fs, source.folder, segment, source.new_segment(segment.base_offset), self._wrote)
+        with self._writing(writer, segment):
+            for header, batch in self._batches(segment, segment.base_offset):
+                keep = header.next_offset > source.log_start or not header.record_count
+                data = batch if keep else emptied_batch(header)
+                writer.add(Written(header.base_offset, header.next_offset, header.max_timestamp, data, keep))
+            fresh = writer.finish()
+        return None if fresh is None else Prepared((segment,), fresh, source.generation, 0)
+
+    @contextlib.contextmanager
+    def _writing(self, writer: SwapWriter, first: Segment) -> Iterator[None]:
+        """Remove the new segment's files after any error."""
+        try:
+            yield
+        except OSError as error:
+            with contextlib.suppress(OSError):
+                writer.abandon()
+            if first.retired:  # the directory may be gone with the partition
+                raise Abandoned from None
+            raise storage_error(error, f"compacting {self.source.folder}") from error
+        except BaseException:
+            writer.abandon()
+            raise
+
+    def _check_room(self, wanted: int) -> None:
         """A disk must not be filled by what is to give room: old and new lie there together."""
-        wanted = segment.size
         free = self.source.fs.disk_usage(self.source.folder).free
         if free < wanted + self.source.free_bytes:
             raise StorageFull(

@@ -1,7 +1,8 @@
 """Reserves disk space for metadata commands, retention, deletion and restart (S7).
 
-When the disk fills, appends stop (L2) and a ballast file is deleted so that these operations can run. Once space is
-available, the ballast is recreated and appends resume.
+Records are refused (L2) while as much as the reserve is still free. In case another program takes that space too, a
+ballast file of the same size is kept, and deleted when one of these operations finds no room. Once space is available,
+the ballast is recreated and appends resume.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import logging
 import threading
 
 from flyq.host.filesystem import DiskUsage, FileSystem
-from flyq.model.limits import MIB
+from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 
 _log = logging.getLogger("flyq.storage")
 
@@ -18,6 +19,8 @@ BALLAST_FILE = "ballast"
 _LEAST = 2 * MIB
 _SHARE = 50
 """The ballast takes at most a fiftieth of the disk, but never less than it needs to be of use."""
+LOW_SHARE = 0.15
+"""Below this fraction of free space, deleted records are removed without delay."""
 
 
 class DiskReserve:
@@ -25,7 +28,9 @@ class DiskReserve:
     worker."""
 
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
-        self.full = False
+        self.full = self.low = False
+        self._credit = 0
+        """Bytes that may be appended before the free space is read again."""
         self._fs = fs
         self._data_dir = data_dir
         self._path = f"{data_dir}/{BALLAST_FILE}"
@@ -39,9 +44,24 @@ class DiskReserve:
             "records, lower retention, or free space"
         )
 
+    def admit(self, size: int) -> bool:
+        """Return whether `size` bytes of records may be appended. Runs on the event loop, and rarely asks the disk."""
+        self._credit -= size
+        if self._credit < 0 and self._reserve and not self.full:
+            try:
+                usage = self._fs.disk_usage(self._data_dir)
+            except OSError:
+                return True  # the append reports the error
+            reserve = self._size(usage)
+            spare = usage.free - size - reserve
+            self._credit = max(0, min(spare, reserve) // 2)
+            if spare < 0:
+                self._set_full(True)
+        return not self.full
+
     def look(self) -> DiskUsage:
         """The disk as it is now. Makes the ballast when there is space for it; without one the disk counts as full,
-        with one it does no more once there is space beside it. Raises `OSError` when the disk cannot be asked."""
+        with one it is full until twice the reserve is free. Raises `OSError` when the disk cannot be asked."""
         with self._lock:
             usage = self._fs.disk_usage(self._data_dir)
             size, there = self._size(usage), self._held()
@@ -49,9 +69,10 @@ class DiskReserve:
             if not held and usage.free >= size - there + MIB:
                 held = self._make(size)
                 usage = self._fs.disk_usage(self._data_dir)
-            if not held:
+            self.low = usage.free < LOW_SHARE * usage.total
+            if not held or usage.free < max(size, RAFT_DISK_MARGIN):
                 self._set_full(True)
-            elif self.full and usage.free >= max(size, MIB):
+            elif self.full and usage.free >= 2 * max(size, RAFT_DISK_MARGIN):
                 self._set_full(False)
             return usage
 

@@ -13,6 +13,7 @@ truncation takes effect and its remaining writes are completed before the next a
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 
@@ -31,11 +32,12 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.model.limits import MIB
+from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import BatchHeader, stamp
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassSource, Prepared
+from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below, marks_after
 from flyq.storage.compaction.swap import drop_swap_files, put_in_place
 from flyq.storage.files.directory_names import NEW_SUFFIX, removed_name
@@ -90,7 +92,13 @@ from flyq.storage.segment.details import SegmentDetails, details_of
 from flyq.storage.segment.index_format import MAX_RELATIVE
 from flyq.storage.segment.index_strategy import choice_of_log
 from flyq.storage.segment.refill import refill
-from flyq.storage.segment.retention import roll_for_retention
+from flyq.storage.segment.retention import (
+    WORTH_FREEING_BYTES,
+    RetentionLimits,
+    roll_for_retention,
+    roll_for_space,
+    segment_limit,
+)
 from flyq.storage.segment.scan import BASE, COUNT, DELTA, Damage, Fields
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import (
@@ -135,6 +143,7 @@ class Log:
         self._fs = fs
         self._clock = clock
         self._cache = cache
+        self._trimmed_to = 0
         self._snapshots_from = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
@@ -425,7 +434,7 @@ class Log:
         if not active.size:
             return False
         return (
-            active.size + size > self.config.segment_bytes
+            active.size + size > segment_limit(self.config)
             or now_ms - active.since_ms >= self._longest_open_ms()
             or self._range.end - active.base_offset > _MAX_OFFSETS
         )
@@ -437,11 +446,14 @@ class Log:
             return min(config.segment_ms, config.max_compaction_lag_ms)
         return config.segment_ms
 
-    def roll_due(self, now_ms: int) -> bool:
-        """Is the active segment so old, or so full, that it should be rolled although nothing is appended?"""
+    def roll_due(self, now_ms: int, *, disk_low: bool = False) -> bool:
+        """Whether the active segment should be rolled although nothing is appended."""
         active = self._segments.active
-        return self._roll_is_due(0, now_ms) or roll_for_retention(
-            active.info_at(now_ms), active.since_ms, self.config, now_ms
+        info = active.info_at(now_ms)
+        return (
+            self._roll_is_due(0, now_ms)
+            or roll_for_retention(info, active.since_ms, self.config, now_ms)
+            or roll_for_space(info, self._range.start, disk_low=disk_low)
         )
 
     def prepare_append(self, size: int, now_ms: int) -> None:
@@ -958,15 +970,58 @@ class Log:
         """Are there deleted segments whose files `purge_deleted` has yet to unlink?"""
         return bool(self._segments.deleted)
 
-    def purge_deleted(self, now_ms: int) -> int:
-        """Worker: unlink the files of segments deleted `file.delete.delay.ms` ago; returns the bytes given free.
-        Raises `StorageFailed`."""
+    def purge_deleted(self, now_ms: int, *, at_once: bool = False) -> int:
+        """Worker: unlink the files of segments deleted `file.delete.delay.ms` ago, or all `at_once`; returns the
+        bytes freed. Raises `StorageFailed`."""
         with self._lock:
             self._status.check_usable()
             try:
-                return self._segments.purge(now_ms - self.config.file_delete_delay_ms)
+                return self._segments.purge(sys.maxsize if at_once else now_ms - self.config.file_delete_delay_ms)
             except OSError as error:
                 self._status.fail(error, "unlinking deleted segments")
+
+    def locate_retained(self, limits: RetentionLimits) -> int:
+        """Worker: the offset of a batch before which `limits` allow all records to be deleted, or 0. Raises
+        `CorruptLog`, `StorageFailed`, `LogClosed`."""
+        with self._lock:
+            self._status.check_usable()
+            oldest = self._segments.all[0]
+            if oldest.base_offset != limits.base_offset:
+                return 0
+            try:
+                places = [oldest.locate_position(limits.position)]
+                if limits.timestamp is not None:
+                    places.append(oldest.locate_time(limits.timestamp))
+            except OSError as error:
+                self._status.fail(error, "reading an index")
+            return oldest.base_offset + max(place.relative for place in places)
+
+    @property
+    def may_trim(self) -> bool:
+        """Whether the log start has moved within a sealed segment since `prepare_trim` last looked."""
+        oldest, start = self._segments.all[0], self._range.start
+        return (
+            oldest is not self._segments.active
+            and max(oldest.base_offset, self._trimmed_to) < start < oldest.next_offset <= self._high_watermark
+            and oldest.size >= WORTH_FREEING_BYTES
+        )
+
+    def prepare_trim(self, pace: Callable[[int], None]) -> Prepared | None:
+        """Worker: write a replacement for the oldest segment, for `swap`, if at least half of it lies below the log
+        start (S7). Raises as a compaction pass."""
+        self._settle_last_swap()
+        with self._lock:
+            if not self.may_trim:
+                return None
+            oldest = self._segments.all[0]
+            source = self._pass_source((oldest,), self._state, 0, frozenset(), RAFT_DISK_MARGIN)
+            try:
+                kept = oldest.size - oldest.locate(source.log_start).position
+            except OSError as error:
+                self._status.fail(error, "reading an index")
+        prepared = CompactionPass(source, 0, bytes(SALT_SIZE), pace).trim(kept) if 2 * kept <= oldest.size else None
+        self._trimmed_to = source.log_start
+        return prepared
 
     # -- Compaction (S8) ------------------------------------------------------------------------------------------
 
@@ -1016,6 +1071,7 @@ class Log:
         salt: bytes,
         pace: Callable[[int], None],
         keep_free: int = KEEP_FREE,
+        keep_tombstones: bool = False,
     ) -> CompactionPass:
         """Worker: a pass over the oldest `count` segments of a `compaction_view`. `salt` is random. Raises `LogClosed`,
         `CorruptLog`, `StorageFull`, `StorageFailed`; `Abandoned` if retention has left fewer since."""
@@ -1024,25 +1080,27 @@ class Log:
         found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
             raise Abandoned(f"only {len(found)} of the {count} selected segments can be compacted")
-        return CompactionPass(
-            PassSource(
-                self._fs,
-                self.folder,
-                segments[:count],
-                state.generation,
-                self.leader_epochs,
-                self.compacted_to,
-                self._range.start,
-                expired_below(state.marks, config, now_ms),
-                self._protected(segments[:count]),
-                self.producers.evicted,
-                config.segment_bytes,
-                keep_free,
-                self._new_segment,
-            ),
-            budget,
-            salt,
-            pace,
+        expired = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
+        source = self._pass_source(segments[:count], state, expired, self._protected(segments[:count]), keep_free)
+        return CompactionPass(source, budget, salt, pace)
+
+    def _pass_source(
+        self, segments: tuple[Segment, ...], state: LogState, expired: int, protected: frozenset[int], keep_free: int
+    ) -> PassSource:
+        return PassSource(
+            self._fs,
+            self.folder,
+            segments,
+            state.generation,
+            self.leader_epochs,
+            self.compacted_to,
+            self._range.start,
+            expired,
+            protected,
+            self.producers.evicted,
+            segment_limit(self.config),
+            keep_free,
+            self._new_segment,
         )
 
     def _settle_last_swap(self) -> None:

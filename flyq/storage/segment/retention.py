@@ -1,7 +1,7 @@
 """Strategies that select old segments to delete. No I/O.
 
-Only whole sealed segments below the high watermark are deleted, oldest first. The leader advances the log start offset,
-and followers replicate the change (L10).
+Only sealed segments below the high watermark are deleted, oldest first. The leader advances the log start offset, and
+followers replicate the change (L10).
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
+from flyq.model.limits import MIB
 from flyq.model.registry import Registry
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
@@ -18,6 +19,10 @@ MAX_SEGMENTS_PER_STEP = 64
 EXPIRED_ROLL_MS = 5 * 60 * 1000
 """How long a segment of records that arrived already expired stays active. A backfill would otherwise be deleted before
 a running consumer has read it. This is the interval at which Kafka checks retention."""
+SEGMENTS_PER_RETENTION = 4
+"""A segment holds at most this fraction of retention.bytes, which bounds how far a log exceeds that size."""
+WORTH_FREEING_BYTES = MIB
+"""Less than this justifies neither another segment nor a rewrite."""
 
 
 class RetentionStrategy(Protocol):
@@ -67,6 +72,20 @@ RETENTION_STRATEGIES.register("time-and-size", TimeAndSize())
 RETENTION_STRATEGIES.register("none", KeepAll())
 
 
+def segment_limit(config: TopicConfig) -> int:
+    """Return the size at which a segment is sealed."""
+    if config.retention_bytes == FOREVER or not config.deletes or config.retention_strategy == "none":
+        return config.segment_bytes
+    return min(config.segment_bytes, max(config.retention_bytes // SEGMENTS_PER_RETENTION, WORTH_FREEING_BYTES))
+
+
+def roll_for_space(active: SegmentInfo, log_start: int, *, disk_low: bool) -> bool:
+    """Return whether the active segment must be sealed so that its deleted records can be freed."""
+    return active.size >= WORTH_FREEING_BYTES and (
+        log_start >= active.next_offset or (disk_low and 2 * log_start > active.base_offset + active.next_offset)
+    )
+
+
 def roll_for_retention(active: SegmentInfo, since_ms: int, config: TopicConfig, now_ms: int) -> bool:
     """Return whether the active segment, first written at `since_ms`, must be sealed for retention.ms to apply."""
     if not active.size or not config.deletes or config.retention_ms == FOREVER or config.retention_strategy == "none":
@@ -105,6 +124,30 @@ class ExpiredSegments(NamedTuple):
     segments: int
     next_offset: int
     more: bool
+
+
+class RetentionLimits(NamedTuple):
+    """In the segment at `base_offset`, bytes before `position` and records before `timestamp` may be deleted."""
+
+    base_offset: int
+    position: int
+    timestamp: int | None
+
+
+def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> RetentionLimits | None:
+    """Return how much of the oldest segment may be deleted, if it is too large to wait until all of it has expired."""
+    config, segments = log.config, log.segments
+    oldest = deletable(segments[:1], log.high_watermark)
+    if not config.deletes or config.retention_strategy != "time-and-size" or not oldest:
+        return None
+    size, position, timestamp = oldest[0].size, 0, None
+    if config.retention_bytes != FOREVER and size > 2 * segment_limit(config):
+        position = max(0, sum(segment.size for segment in segments) - config.retention_bytes)
+    if config.retention_ms != FOREVER and disk_low:
+        timestamp = now_ms - config.retention_ms
+    if size < WORTH_FREEING_BYTES or (not position and timestamp is None):
+        return None
+    return RetentionLimits(oldest[0].base_offset, position, timestamp)
 
 
 def segments_to_delete(log: RetainedLog, now_ms: int) -> ExpiredSegments:

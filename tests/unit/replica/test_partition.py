@@ -334,7 +334,10 @@ async def test_a_full_disk_stops_appends_until_there_is_space_and_retention_free
     freed: list[bool] = []
 
     class Room:
-        full = False
+        full = low = False
+
+        def admit(self, size: int) -> bool:
+            return not self.full
 
         def message(self) -> str:
             return "the disk is full"

@@ -7,7 +7,7 @@ opened its replicas and can write to those that it leads.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
@@ -98,7 +98,9 @@ class ServingWait:
             left = deadline - loop.time()
             body = cbor.encode([VERSION, max(1, min(round(left * 1000), MAX_TIMEOUT_MS)), topic_id, count])
             try:
-                await self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, left))
+                await self._unless_fenced(
+                    broker, self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, left))
+                )
             except PartitionOffline:
                 if self._leads(broker, topic_id, count):
                     raise
@@ -112,6 +114,17 @@ class ServingWait:
                 await asyncio.sleep(PAUSE_SECONDS)
             else:
                 return
+
+    async def _unless_fenced(self, broker: int, call: Coroutine[Any, Any, object]) -> None:
+        """Wait for `call`. A broker that hangs never responds, so stop when it is fenced."""
+        task = asyncio.create_task(call)
+        try:
+            while broker not in self._image().fenced:
+                if (await asyncio.wait((task,), timeout=PAUSE_SECONDS))[0]:
+                    task.result()
+                    return
+        finally:
+            task.cancel()
 
     def _leads(self, broker: int, topic_id: int, count: int) -> bool:
         topic = self._image().topic_by_id(topic_id)

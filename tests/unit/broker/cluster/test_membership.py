@@ -31,8 +31,9 @@ from tests.support.clock import ManualClock
 
 
 class FakeNode:
-    def __init__(self, node_id: int, leader: int | None) -> None:
+    def __init__(self, node_id: int, leader: int | None, world: World) -> None:
         self.node_id, self.leads, self.certain = node_id, leader, True
+        self.world, self.stuck_at = world, None
 
     def leader(self) -> int | None:
         return self.leads if self.leads != self.node_id or self.certain else None
@@ -41,7 +42,7 @@ class FakeNode:
         return self.leads == self.node_id and self.certain
 
     def applied_index(self) -> int:
-        return 5
+        return self.world.index if self.stuck_at is None else self.stuck_at
 
 
 class World:
@@ -52,7 +53,7 @@ class World:
         self.machine = MetadataMachine("c")
         self.index = 0
         self.proposed: list[Command] = []
-        self.nodes = {b: FakeNode(b, leader) for b in brokers}
+        self.nodes = {b: FakeNode(b, leader, self) for b in brokers}
         self.members: dict[int, Membership] = {}
         self.leases: dict[int, Lease] = {}
         self.cut: set[int] = set()

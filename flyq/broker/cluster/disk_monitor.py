@@ -1,0 +1,111 @@
+"""Watch a cluster member's disk, report its state to the controller, and hand over the controller role (B6)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Protocol
+
+from flyq.host.clock import Clock
+from flyq.metadata.commands.commands import Command
+from flyq.metadata.image.image import MetadataImage
+from flyq.raft.node import ClusterNode
+from flyq.replica.liveness.disk_state import SUSPECT_SECONDS, DiskReporter, StallDetector
+
+_log = logging.getLogger("flyq.broker")
+
+TICK_SECONDS = 0.25
+
+
+class Replicas(Protocol):
+    """The disk as the partitions see it."""
+
+    @property
+    def disk_full(self) -> bool:
+        """Whether records are refused for lack of space."""
+        ...
+
+    def oldest_write_age(self) -> float:
+        """Seconds for which the oldest flush or step has been pending."""
+        ...
+
+
+class DiskMonitor:
+    """Runs on the event loop, from the broker's registration until `stop`."""
+
+    def __init__(
+        self, node: ClusterNode, clock: Clock, image: Callable[[], MetadataImage], propose: Callable[[Command], None]
+    ) -> None:
+        self.detector = StallDetector()
+        self._node, self._clock, self._image, self._propose = node, clock, image, propose
+        self._reporter = DiskReporter(node.node_id)
+        # A hung disk also blocks the shared worker threads.
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-disk-probe")
+        self._probe_result: asyncio.Future[tuple[float, bool]] | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, replicas: Replicas, incarnation: int) -> None:
+        """Begin to watch the disk."""
+        self._task = asyncio.get_running_loop().create_task(self._run(replicas, incarnation), name="flyq-disk-monitor")
+
+    async def stop(self) -> None:
+        """Stop watching, and wait for a running probe. Idempotent."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+        if self._probe_result is not None:
+            await asyncio.shield(self._probe_result)
+        self._thread.shutdown()
+
+    async def _run(self, replicas: Replicas, incarnation: int) -> None:
+        while True:
+            before = self._clock.monotonic()
+            await asyncio.sleep(TICK_SECONDS)
+            now = self._clock.monotonic()
+            # After a pause of the process, writes that have completed still look pending.
+            if now - before < TICK_SECONDS + SUSPECT_SECONDS:
+                self._check_disk(replicas, now)
+            self._report(replicas, incarnation, now)
+
+    def _check_disk(self, replicas: Replicas, now: float) -> None:
+        detector, was_stalled = self.detector, self.detector.stalled
+        if self._probe_result is not None and self._probe_result.done():
+            finished_at, failed = self._probe_result.result()
+            self._probe_result = None
+            detector.probe_finished(finished_at, failed=failed)
+        waiting = replicas.oldest_write_age()
+        if self._node.status().writer_stalled and not self._node.driver.waits_for_room:
+            waiting = max(waiting, SUSPECT_SECONDS)
+        if detector.tick(now, waiting):
+            self._probe_result = asyncio.get_running_loop().run_in_executor(self._thread, self._probe)
+        if detector.stalled and not was_stalled:
+            _log.error(
+                "the disk is hung or very slow; other brokers will take over this broker's roles where they can",
+                extra={"fields": {"event": "disk_stalled"}},
+            )
+        elif was_stalled and not detector.stalled:
+            _log.warning("the disk responds again", extra={"fields": {"event": "disk_recovered"}})
+
+    def _probe(self) -> tuple[float, bool]:
+        """Return when the probe ended, and whether it failed. Blocks."""
+        try:
+            self._node.disk.measure_sync(probes=1)
+        except OSError:
+            return self._clock.monotonic(), True
+        return self._clock.monotonic(), False
+
+    def _report(self, replicas: Replicas, incarnation: int, now: float) -> None:
+        image, stalled = self._image(), self.detector.stalled
+        full = replicas.disk_full or self._node.driver.waits_for_room
+        command = self._reporter.report(image, incarnation, now, full=full, stalled=stalled)
+        if command is not None:
+            self._propose(command)
+        if (full or stalled) and self._node.is_leader():
+            successor = self._reporter.successor(image, self._node.successors(), now)
+            if successor is not None:
+                _log.warning(
+                    "broker %d takes over as the controller, because this broker's disk is impaired", successor
+                )
+                self._node.begin_transfer(successor)
