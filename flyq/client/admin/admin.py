@@ -481,6 +481,7 @@ class Admin:
 
         Raises:
             InvalidReplicationFactor: Too few live brokers can hold the replicas.
+            InvalidRequest: A new replica fits on no broker's disk.
             UnknownBroker: A broker in `drain` is not registered.
             UnknownTopic: A topic does not exist.
         """
@@ -507,7 +508,7 @@ class Admin:
             The reassignments, without partitions that already have their target replicas.
 
         Raises:
-            InvalidRequest: A broker is unknown, listed twice, being decommissioned, or needs an upgrade.
+            InvalidRequest: A broker is unknown, listed twice, being decommissioned, short of disk space, or too old.
             MetadataConflict: The plan is outdated, or would remove a new replica that is still needed.
             UnknownPartition: A partition does not exist.
             UnknownTopic: A topic does not exist.

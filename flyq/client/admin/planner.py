@@ -1,7 +1,7 @@
 """Plan replica placement with few moves. Deterministic and without I/O.
 
 Spreading a partition over racks comes first, then equal replica counts per broker, then equal counts per topic.
-A broker without a rack is a rack of its own. Log sizes are not considered.
+A broker without a rack is a rack of its own. Log sizes only decide whether a replica fits on a broker.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-from flyq.model.errors import InvalidReplicationFactor
+from flyq.model.errors import InvalidReplicationFactor, InvalidRequest
 from flyq.model.ids import TopicPartition
+from flyq.model.units import format_size
 
 
 class Planner:
@@ -20,11 +21,21 @@ class Planner:
         racks: The rack of every broker, or an empty string.
         available: The brokers that may receive replicas.
         replicas: The current placement, with the preferred leader first.
+        sizes: The size of each partition's log, where known.
+        room: The bytes that each broker can still take, where known. Negative if its disk is full.
     """
 
     def __init__(
-        self, racks: Mapping[int, str], available: Collection[int], replicas: Mapping[TopicPartition, Sequence[int]]
+        self,
+        racks: Mapping[int, str],
+        available: Collection[int],
+        replicas: Mapping[TopicPartition, Sequence[int]],
+        sizes: Mapping[TopicPartition, int] | None = None,
+        room: Mapping[int, int] | None = None,
     ) -> None:
+        self._initial = replicas
+        self._sizes = sizes or {}
+        self._room = dict(room or {})
         self.replicas = {tp: list(brokers) for tp, brokers in sorted(replicas.items())}
         self._racks = racks
         self._available = sorted(available)
@@ -93,6 +104,7 @@ class Planner:
                     if old in self._available
                     for new in self._available
                     if load[old] - load[new] > 1 and new not in replicas and allowed(tp.topic, old, new)
+                    if self._fits(tp, new)
                 ]
                 for _, _, old, new in sorted(moves, reverse=True):
                     if self._rack_count({*replicas, new} - {old}) >= self._rack_count(replicas):
@@ -103,12 +115,13 @@ class Planner:
     def _balance_leaders(self) -> None:
         """Reorder replica lists, which copies no data."""
         leads = Counter(replicas[0] for replicas in self.replicas.values())
+        writable = {broker for broker in self._available if self._room.get(broker, 0) >= 0}
         moved = True
         while moved:
             moved = False
             for replicas in self.replicas.values():
                 old = replicas[0]
-                new = min((b for b in replicas if b in self._available), key=leads.__getitem__, default=old)
+                new = min((b for b in replicas if b in writable), key=leads.__getitem__, default=old)
                 if leads[old] - leads[new] > 1:
                     replicas.remove(new)
                     replicas.insert(0, new)
@@ -122,8 +135,17 @@ class Planner:
                 f"{tp} needs {factor} replicas, but only {len(staying)} brokers can hold one; "
                 "add or start a broker, or use a lower replication factor"
             )
+        fitting = [broker for broker in candidates if self._fits(tp, broker)]
+        if not fitting:
+            raise InvalidRequest(
+                f"{tp} ({format_size(self._sizes.get(tp, 0))}) does not fit on the disk of broker "
+                f"{' or '.join(map(str, candidates))}, counting the other moves; free disk space or add a broker"
+            )
         racks = Counter(map(self._rack, staying))
-        return min(candidates, key=lambda b: (racks[self._rack(b)], self._load[b], self._topic_load[tp.topic, b]))
+        return min(fitting, key=lambda b: (racks[self._rack(b)], self._load[b], self._topic_load[tp.topic, b]))
+
+    def _fits(self, tp: TopicPartition, broker: int) -> bool:
+        return broker in self._initial[tp] or broker not in self._room or self._sizes.get(tp, 0) <= self._room[broker]
 
     def _replace(self, tp: TopicPartition, old: int, new: int) -> None:
         replicas = self.replicas[tp]
@@ -134,6 +156,9 @@ class Planner:
     def _count(self, tp: TopicPartition, broker: int, change: int) -> None:
         self._load[broker] += change
         self._topic_load[tp.topic, broker] += change
+        # An existing replica frees its space only after the copying has ended.
+        if broker in self._room and broker not in self._initial[tp]:
+            self._room[broker] -= change * self._sizes.get(tp, 0)
 
     def _topic_gap(self, topic: str, old: int, new: int) -> int:
         return self._topic_load[topic, old] - self._topic_load[topic, new]

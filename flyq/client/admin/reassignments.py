@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.planner import Planner
+from flyq.client.cluster.connection import Connection
 from flyq.model.errors import (
     FlyqError,
     InvalidReplicationFactor,
@@ -24,10 +26,12 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import reassignment as r
+from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.cluster import DescribeClusterRequest, DescribeClusterResponse, PartitionDescription
 from flyq.model.messages.core import LogInfo
 from flyq.model.names import check_changeable
 from flyq.model.reasons import LEADERLESS, OFFLINE, REASSIGNMENT_STUCK
+from flyq.model.units import format_size
 from flyq.protocol import apis
 
 T = TypeVar("T")
@@ -35,6 +39,8 @@ T = TypeVar("T")
 _PER_REQUEST = 500
 """Partitions or topic names that always fit in one request."""
 _POLL_SECONDS = 0.2
+_HEADROOM_SHARE, _MAX_HEADROOM = 0.05, 1 << 30
+"""A move must leave this much of a disk free, for metadata and for records that arrive meanwhile."""
 _UPGRADE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 
@@ -70,6 +76,28 @@ class Reassignment(msgspec.Struct, frozen=True):
 
 
 Targets = Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment]
+
+
+class _Observed(NamedTuple):
+    """A partition with its state and its leader's log, if these are known."""
+
+    assignment: r.Assignment
+    state: PartitionDescription | None
+    log: LogInfo | None
+
+    @property
+    def topic_partition(self) -> TopicPartition:
+        return TopicPartition(self.assignment.topic, self.assignment.partition)
+
+    def incoming(self) -> dict[int, int]:
+        """Estimate the bytes that each new replica has yet to receive."""
+        one, state, log = self
+        if state is None or log is None:
+            return {}
+        records = max(1, log.log_end_offset - log.log_start_offset)
+        lags = {f.broker_id: min(f.lag_records, records) for f in state.followers if f.lag_records >= 0}
+        copying = set(one.target) - set(one.original) - set(state.isr)
+        return {broker: log.size * lags.get(broker, records) // records for broker in copying}
 
 
 class ReassignmentAdmin:
@@ -118,9 +146,12 @@ class ReassignmentAdmin:
         available = {b.broker_id for b in brokers if not b.fenced and not b.draining} - set(drain)
         rebalance = factor is None and not drain
         counted = selected if rebalance or topics is None else await self._assignments(all_partitions=True) | selected
-        planner = Planner(racks, available, {tp: one.target for tp, one in counted.items()})
         if drain and factor is None:
             selected = {tp: one for tp, one in selected.items() if {*one.original, *one.target}.intersection(drain)}
+        observed = await self._observe(list(selected.values()))
+        sizes = {one.topic_partition: one.log.size for one in observed if one.log is not None}
+        room = await self._room(available)
+        planner = Planner(racks, available, {tp: one.target for tp, one in counted.items()}, sizes, room)
 
         def compute() -> None:
             if rebalance:
@@ -146,10 +177,49 @@ class ReassignmentAdmin:
             wanted = {one.topic_partition: one.target for one in plan}
             expected = {one.topic_partition: one.original for one in plan}
         current = await self._named(wanted)
-        changes = await self._with_progress(_retargeted(current, wanted))
+        observed = await self._observe(_retargeted(current, wanted))
+        await self._check_room(current, observed)
+        changes = [_progress(one) for one in observed]
         entries = [r.ReplicaTarget(a.topic_id, a.partition, wanted[tp], expected.get(tp)) for tp, a in current.items()]
         await self._alter(entries, throttle, timeout_ms, validate_only)
         return changes if throttle is None else [msgspec.structs.replace(one, throttle=throttle) for one in changes]
+
+    async def _check_room(self, current: Mapping[TopicPartition, r.Assignment], changes: list[_Observed]) -> None:
+        """Only brokers that gain a replica are checked, so that a running move can always be throttled or undone."""
+        gaining: set[int] = set()
+        needed: Counter[int] = Counter()
+        for one in changes:
+            before = current[one.topic_partition]
+            gaining |= set(one.assignment.target) - {*before.original, *before.target}
+            needed.update(one.incoming())
+        if not gaining:
+            return
+        room = await self._room(gaining, excluded=current)
+        for broker in sorted(room):
+            if needed[broker] > room[broker]:
+                raise InvalidRequest(
+                    f"the plan does not fit on broker {broker}: it would copy {format_size(needed[broker])} there, but "
+                    f"the disk has room for {format_size(max(0, room[broker]))}, counting the moves in progress and "
+                    "a reserve; free disk space, move fewer partitions or choose another broker"
+                )
+
+    async def _room(self, brokers: Collection[int], excluded: Collection[TopicPartition] = ()) -> dict[int, int]:
+        """Return the bytes that each responding broker can take after the running moves, except `excluded` ones."""
+
+        async def ask(connection: Connection) -> DescribeBrokerResponse:
+            request = DescribeBrokerRequest()
+            return await self._executor.send(connection, apis.DESCRIBE_BROKER, request, DescribeBrokerResponse)
+
+        incoming: Counter[int] = Counter()
+        running = [one for tp, one in (await self._assignments()).items() if tp not in excluded]
+        for one in await self._observe(running):
+            incoming.update(one.incoming())
+        room = {}
+        for broker, about in (await self._executor.ask_brokers(ask, sorted(brokers))).items():
+            if not isinstance(about, FlyqError) and about.disk_total > 0:
+                headroom = min(int(about.disk_total * _HEADROOM_SHARE), _MAX_HEADROOM)
+                room[broker] = about.disk_free - headroom - incoming[broker]
+        return room
 
     async def cancel(
         self, partitions: Iterable[TopicPartition] | None, timeout_ms: int, validate_only: bool
@@ -195,6 +265,9 @@ class ReassignmentAdmin:
             raise RequestTimedOut(f"the reassignments did not end within {timeout} s; they continue") from None
 
     async def _with_progress(self, assignments: list[r.Assignment]) -> list[Reassignment]:
+        return [_progress(one) for one in await self._observe(assignments)]
+
+    async def _observe(self, assignments: list[r.Assignment]) -> list[_Observed]:
         wanted = {(one.topic_id, one.partition) for one in assignments}
         states = {}
         for topics in _chunks(sorted({one.topic for one in assignments})):
@@ -202,7 +275,7 @@ class ReassignmentAdmin:
                 described = await self._cluster.describe_partitions(topics, unhealthy_only=False)
                 states.update({key: s for s in described if (key := (s.topic_id, s.partition)) in wanted})
         logs = await self._cluster.leader_logs(states.values())
-        return [_progress(a, states.get(key := (a.topic_id, a.partition)), logs.get(key)) for a in assignments]
+        return [_Observed(a, states.get(key := (a.topic_id, a.partition)), logs.get(key)) for a in assignments]
 
 
 def _chunks(items: list[T]) -> list[list[T]]:
@@ -220,14 +293,12 @@ def _retargeted(
     ]
 
 
-def _progress(one: r.Assignment, state: PartitionDescription | None, log: LogInfo | None) -> Reassignment:
+def _progress(observed: _Observed) -> Reassignment:
+    one, state, log = observed
     size = remaining = None
     if state is not None and log is not None:
-        adding = set(one.target) - set(one.original)
-        records = max(1, log.log_end_offset - log.log_start_offset)
-        lags = {f.broker_id: min(f.lag_records, records) for f in state.followers if f.lag_records >= 0}
-        size = log.size * len(adding)
-        remaining = log.size * sum(lags.get(broker, records) for broker in adding - set(state.isr)) // records
+        size = log.size * len(set(one.target) - set(one.original))
+        remaining = sum(observed.incoming().values())
     problems = state.problems if state is not None else []
     problem = "; ".join(p.reason for p in problems if p.kind in (REASSIGNMENT_STUCK, LEADERLESS, OFFLINE))
     return Reassignment(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flyq.metadata.image.image import BrokerState
+from flyq.metadata.image.image import BrokerState, MetadataImage
 
 
 def place(brokers: Sequence[BrokerState], first: int, count: int, replication_factor: int) -> list[tuple[int, ...]]:
@@ -21,7 +21,7 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
         leader = ring[number % size]
         shift = number // size % max(size - 1, 1)
         others = [ring[(number + 1 + (shift + step) % (size - 1)) % size] for step in range(size - 1)]
-        placed.append(tuple(broker.broker_id for broker in _choose(leader, others, replication_factor)))
+        placed.append(tuple(broker.broker_id for broker in _choose([leader], others, replication_factor)))
     return placed
 
 
@@ -33,8 +33,33 @@ def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> 
     return at_least + (after - at_least) % len(ids)
 
 
-def _choose(leader: BrokerState, others: Sequence[BrokerState], count: int) -> list[BrokerState]:
-    chosen, racks = [leader], {_rack(leader)}
+def place_on_usable(
+    image: MetadataImage, first: int, count: int, replication_factor: int, last_leader: int | None = None
+) -> list[list[int]]:
+    """Like `place`, but use fenced and impaired brokers only as followers that the replication factor requires.
+
+    `last_leader` is the preferred leader of the last partition of a topic that grows. Returns an empty list if no
+    broker has to be avoided, or if the partitions cannot be placed at all.
+    """
+    brokers = image.assignable
+    live = [broker for broker in brokers if not broker.fenced]
+    usable = [broker for broker in live if broker.broker_id not in image.impaired] or live
+    if not 0 < len(usable) < len(brokers) or not 1 <= replication_factor <= len(brokers):
+        return []
+    if last_leader is not None:
+        first = place_behind(usable, last_leader, first)
+    avoided = _ring([broker for broker in brokers if broker not in usable])
+    assignment = []
+    for number, replicas in enumerate(place(usable, first, count, min(replication_factor, len(usable))), first):
+        shift = number % len(avoided)
+        chosen = [image.brokers[broker] for broker in replicas]
+        chosen = _choose(chosen, avoided[shift:] + avoided[:shift], replication_factor)
+        assignment.append([broker.broker_id for broker in chosen])
+    return assignment
+
+
+def _choose(initial: Sequence[BrokerState], others: Sequence[BrokerState], count: int) -> list[BrokerState]:
+    chosen, racks = list(initial), set(map(_rack, initial))
     left = []
     for broker in others:
         if len(chosen) < count and _rack(broker) not in racks:

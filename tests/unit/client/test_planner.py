@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from flyq.client.admin.planner import Planner
-from flyq.model.errors import InvalidReplicationFactor
+from flyq.model.errors import InvalidReplicationFactor, InvalidRequest
 from flyq.model.ids import TopicPartition
 
 TP = TopicPartition("t", 0)
@@ -66,3 +66,18 @@ def test_resizing_keeps_in_sync_replicas_then_racks_then_the_leader(replicas, is
 def test_draining_never_lowers_the_replication_factor():
     with pytest.raises(InvalidReplicationFactor, match="t-0 needs 3 replicas, but only 2"):
         Planner({}, [1, 2], {TP: [1, 2, 3]}).drain([TP], [3])
+
+
+def test_plans_use_only_brokers_with_room():
+    before = {TopicPartition("t", p): [1] for p in range(6)}
+    sizes, room = dict.fromkeys(before, 10), {1: -1, 2: 15, 3: -1, 4: 1000}
+    rebalanced, drained, resized = (Planner({}, ids, before, sizes, room) for ids in ([1, 2, 3], [2, 3, 4], room))
+    rebalanced.rebalance()
+    assert load(rebalanced.replicas) == {1: 5, 2: 1}
+    drained.drain(before, {1})
+    assert load(drained.replicas) == {2: 1, 4: 5}
+    for tp in before:
+        resized.resize(tp, 2, [1])
+    assert load(resized.replicas) == {1: 6, 2: 1, 4: 5}
+    with pytest.raises(InvalidRequest, match="does not fit on the disk of broker 2 or 3"):
+        Planner({}, [2, 3], before, sizes, room).drain(before, {1})

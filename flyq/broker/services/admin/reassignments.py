@@ -10,7 +10,8 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
-from flyq.model.errors import InternalTopic
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import InternalTopic, InvalidRequest
 from flyq.model.feature_levels import REASSIGNMENT_LEVEL
 from flyq.model.messages import reassignment as r
 from flyq.model.request import Reply, ServiceRequest
@@ -34,6 +35,7 @@ class ReassignmentHandlers:
         command = ReassignPartitions(targets, message.throttle, self._context.wall_ms())
         # Raising the level prevents a downgrade, so only a request that changes something does it.
         result = self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
+        _check_disks(image, targets)
         if any(result["changed"]) and not message.validate_only:
             await self._proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
             result = await self._proposer.propose(command, deadline=deadline)
@@ -60,3 +62,15 @@ class ReassignmentHandlers:
         deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
         await self._proposer.refresh(deadline)
         return deadline
+
+
+def _check_disks(image: MetadataImage, targets: list[PartitionTarget]) -> None:
+    """Refuse new replicas on full disks. The targets must be otherwise valid."""
+    for target in targets:
+        topic = image.topics_by_id[target.topic_id]
+        for broker in target.replicas or ():
+            if broker not in topic.partitions[target.partition].replicas and image.brokers[broker].disk_full:
+                raise InvalidRequest(
+                    f"{topic.name}-{target.partition}: the disk of broker {broker} is full; "
+                    "free disk space or choose another broker"
+                )

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack
 from typing import Any, NamedTuple, TypeVar, cast
 
 from msgspec import UNSET
 
+from flyq.broker.services.admin.placer import Placer
 from flyq.broker.services.admin.serving_wait import ServingWait
 from flyq.broker.services.context import ClusterContext, Partitions
 from flyq.broker.services.proposer import Proposer
@@ -182,6 +184,7 @@ class TopicController:
         self._context = context
         self._partitions = partitions
         self._proposer = Proposer(context)
+        self._placer = Placer(context.image)
         self._serving = ServingWait(context.broker_id, partitions, context.image, context.peer_calls)
 
     async def create(
@@ -200,14 +203,15 @@ class TopicController:
             time_ms=self._context.wall_ms(),
             replicas=replicas or UNSET,
         )
-        level = self._missing_level(configs, replicas)
-        if dry_run or level or replicas:
-            self._proposer.try_out(command, after=level)
-        if dry_run:
-            return Change(0, wanted.partitions)
-        if level:
-            await self._proposer.propose(level, deadline=deadline)
-        reply = await self._proposer.propose(command, deadline=deadline)
+        with self._placer.placed(command) as placed:
+            level = self._missing_level(configs, placed.replicas or [])
+            if dry_run or level or replicas:
+                self._proposer.try_out(placed, after=level)
+            if dry_run:
+                return Change(0, wanted.partitions)
+            if level:
+                await self._proposer.raise_level(level.level, deadline)
+            reply = await self._proposer.propose(placed, deadline=deadline)
         change = Change(reply["topic_id"], reply["partitions"])
         await self._serving.wait(change.topic_id, change.partitions, deadline)
         return change
@@ -233,23 +237,30 @@ class TopicController:
         configs, replicas = _checked(wanted, wanted.set_configs)
         check_strategies(configs, count)
         commands: list[Command] = []
-        if wanted.partitions:
-            commands.append(AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions), replicas or UNSET))
         if wanted.set_configs or wanted.remove_configs:
             # Below their feature level, Kafka-only keys are neither set nor known.
             unknown = KAFKA_ONLY_KEYS if self._context.image().feature_level < KAFKA_LEVEL else ()
             removed = [key for key in wanted.remove_configs if key not in unknown]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
-        if not commands:
+        if not commands and not wanted.partitions:
             raise InvalidRequest(f"nothing to change for topic {wanted.name!r}")
-        level = self._missing_level(configs, replicas)
-        for command in commands:
-            self._proposer.try_out(command, after=level)
-        if not dry_run:
-            for command in [level, *commands] if level else commands:
+        with ExitStack() as stack:
+            if wanted.partitions:
+                add = AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions), replicas or UNSET)
+                add = stack.enter_context(self._placer.placed(add))
+                commands.insert(0, add)
+                replicas = add.replicas or []
+            level = self._missing_level(configs, replicas)
+            for command in commands:
+                self._proposer.try_out(command, after=level)
+            if dry_run:
+                return Change(topic.topic_id, count)
+            if level:
+                await self._proposer.raise_level(level.level, deadline)
+            for command in commands:
                 await self._proposer.propose(command, deadline=deadline)
-            await self._partitions.wait_applied(_left(deadline))
-            await self._serving.wait(topic.topic_id, count, deadline)
+        await self._partitions.wait_applied(_left(deadline))
+        await self._serving.wait(topic.topic_id, count, deadline)
         return Change(topic.topic_id, count)
 
     # -- parts --------------------------------------------------------------------------------------------

@@ -1,0 +1,69 @@
+"""Keeps new partitions off fenced and impaired brokers (M7).
+
+The placement that a command implies must never change, because stored commands are replayed. The proposing broker
+therefore adds an explicit assignment to the command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from flyq.metadata.commands.commands import AddPartitions, CreateTopic, encode_command
+from flyq.metadata.controller.placement import place_on_usable
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import InvalidRequest
+from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
+
+C = TypeVar("C", CreateTopic, AddPartitions)
+
+
+class Placer:
+    """Counts the partitions in flight, so that topics created concurrently start on different brokers."""
+
+    def __init__(self, image: Callable[[], MetadataImage]) -> None:
+        self._image = image
+        self._in_flight = 0
+
+    @contextmanager
+    def placed(self, command: C) -> Iterator[C]:
+        """Yield the command to propose. If it has gained `replicas`, it needs feature level 5."""
+        assignment = self._assignment(command) if command.replicas is UNSET else []
+        placed = replace(command, replicas=assignment) if assignment else command
+        self._in_flight += len(assignment)
+        try:
+            yield placed if not assignment or _fits(placed) else command
+        finally:
+            self._in_flight -= len(assignment)
+
+    def _assignment(self, command: CreateTopic | AddPartitions) -> list[list[int]]:
+        image = self._image()
+        if isinstance(command, CreateTopic):
+            count, factor, last_leader = command.partitions, command.replication_factor, None
+        elif (topic := image.topic_by_id(command.topic_id)) is not None:
+            count, factor = command.count_total - command.expected_count, topic.replication_factor
+            last_leader = topic.partitions[-1].replicas[0]
+        else:
+            return []
+        if image.feature_level < KAFKA_LEVEL:
+            # Raising the level prevents a downgrade, which is not justified if only the order of replicas changes.
+            supported = all(broker.level >= KAFKA_LEVEL for broker in image.brokers.values())
+            if not supported or factor == len(image.assignable):
+                return []
+        if count > MAX_PARTITIONS_PER_TOPIC:
+            return []
+        return place_on_usable(image, image.partition_count + self._in_flight, count, factor, last_leader)
+
+
+def _fits(command: CreateTopic | AddPartitions) -> bool:
+    """Thousands of partitions with more than 20 replicas each can exceed the size limit of a command."""
+    try:
+        encode_command(command)
+    except InvalidRequest:
+        return False
+    return True

@@ -1,0 +1,53 @@
+"""New partitions avoid fenced and impaired brokers (M7)."""
+
+from collections import Counter
+from contextlib import ExitStack
+
+import pytest
+from msgspec import UNSET
+
+from flyq.broker.services.admin.placer import Placer
+from flyq.metadata.commands import commands as c
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.replay import replay_all
+
+DOWN, FULL = c.FenceBroker(2, 1), c.SetDiskState(2, 1, True, False)
+
+
+def apply(image, *commands):
+    for command in commands:
+        records, reply = handle(image, image.index + 1, command)
+        reply.unwrap()
+        image = replay_all(image, image.index + 1, records)
+    return image
+
+
+def cluster(*commands, level=6):
+    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, level=level) for n in (1, 2, 3)]
+    return apply(MetadataImage("c"), *brokers, *commands)
+
+
+def replicas(image, *commands):
+    placer = Placer(lambda: image)
+    with ExitStack() as stack:
+        return [stack.enter_context(placer.placed(command)).replicas for command in commands]
+
+
+@pytest.mark.parametrize("fault", [DOWN, FULL])
+def test_an_unusable_broker_is_only_a_required_follower(fault):
+    image = cluster(c.SetFeatureLevel(6), c.CreateTopic("old", 1, 2), fault)
+    two, three = replicas(image, c.CreateTopic("a", 6, 2), c.CreateTopic("b", 6, 3))
+    assert Counter(map(tuple, two)) == {(1, 3): 3, (3, 1): 3}
+    assert Counter(map(tuple, three)) == {(1, 3, 2): 3, (3, 1, 2): 3}
+    assert replicas(image, c.AddPartitions(image.topic("old").topic_id, 3, 1)) == [[[3, 1], [1, 3]]]
+
+
+def test_concurrent_topics_start_on_different_brokers():
+    assert replicas(cluster(DOWN), *(c.CreateTopic(name, 1, 1) for name in "abc")) == [[[1]], [[3]], [[1]]]
+
+
+def test_the_feature_level_is_not_needed_without_cause():
+    assert replicas(cluster(), c.CreateTopic("t", 3, 1)) == [UNSET]
+    assert replicas(cluster(DOWN), c.CreateTopic("t", 3, 3)) == [UNSET]
+    assert replicas(cluster(DOWN, level=4), c.CreateTopic("t", 3, 1)) == [UNSET]
