@@ -192,7 +192,10 @@ def _by_partition(text: str) -> str:
 
 
 TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
-    "segment.bytes": ConfigKey(_size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES), "size at which a segment is rolled"),
+    "segment.bytes": ConfigKey(
+        _size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES),
+        "size at which a segment is rolled, unless retention.bytes needs smaller ones",
+    ),
     "segment.ms": ConfigKey(_duration(1), "age of its first record at which a segment is rolled"),
     "retention.bytes": ConfigKey(_limit(parse_stored_size), "oldest segments are deleted beyond this size; -1 = never"),
     "retention.ms": ConfigKey(_limit(parse_stored_duration_ms), "segments older than this are deleted; -1 = never"),

@@ -237,3 +237,17 @@ async def test_the_timer_runs_by_itself_and_stops() -> None:
 def test_what_is_no_heartbeat_is_refused(body: bytes) -> None:
     with pytest.raises(FlyqError):
         decode_beat(body)
+
+
+async def test_a_broker_that_stops_applying_metadata_loses_its_lease_and_is_fenced() -> None:
+    world = World(1, 2, 3)
+    world.live(1, 2, 3)
+    world.nodes[3].stuck_at = world.index
+    assert await world.run(20) == []  # nothing to apply
+    world.apply(CreateTopic("t", 1, 3))
+    assert await world.run(5.3) == []
+    assert not world.held(3)
+    assert await world.run(10) == [FenceBroker(3, 1)]
+    world.nodes[3].stuck_at = None
+    assert await world.run(1) == [UnfenceBroker(3, 1)]
+    assert world.held(3)

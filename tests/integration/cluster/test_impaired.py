@@ -1,0 +1,43 @@
+"""The cluster serves while one broker's disk is very slow or hung (B6, I20)."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq import TopicPartition
+from tests.support.cluster import ProcessCluster
+
+PARTITIONS = 3
+
+
+@pytest.mark.parametrize("seconds", [1, 8], ids=["slow", "hung"])
+async def test_a_controller_with_a_stalled_disk_gives_up_every_role(cluster: ProcessCluster, seconds: int) -> None:
+    client = await cluster.client()
+    await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
+    await client.admin.create_topics({"sole": {"num_partitions": PARTITIONS, "replication_factor": 1}})
+    async with client.producer() as producer:
+        for number in range(PARTITIONS):
+            await producer.send_and_wait("sole", b"kept", partition=number)
+        victim = await cluster.raft_leader()
+        victim.order_disk(f"slow {seconds}")
+        for number in range(PARTITIONS):
+            await producer.send_and_wait("t", b"v", key=b"k", headers=[("h", b"1")], partition=number)
+
+    async def left_the_isr() -> bool:
+        return all(victim.node_id not in p.isr for tp, p in (await cluster.partitions()).items() if tp.topic == "t")
+
+    await cluster.until(left_the_isr, "the stalled broker leads nothing and is in no ISR")
+    await cluster.raft_leader(but=[victim])
+    await client.admin.create_topics({"new": {"num_partitions": PARTITIONS}})
+    await client.admin.delete_topics(["new"])
+    options = {"group_id": "g", "auto_offset_reset": "earliest", "enable_auto_commit": False}
+    async with client.consumer("t", "sole", **options) as consumer:
+        values = sorted([(await consumer.getone()).value for _ in range(2 * PARTITIONS)])
+        await consumer.commit()
+        assert await consumer.committed(TopicPartition("t", 0)) == 1
+    assert values == [b"kept"] * PARTITIONS + [b"v"] * PARTITIONS
+    assert "the disk is hung or very slow" in victim.log.read_text()
+
+    victim.order_disk()
+    await cluster.in_sync(60)
+    assert "the disk responds again" in victim.log.read_text()

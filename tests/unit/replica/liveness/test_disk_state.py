@@ -1,0 +1,89 @@
+"""When a disk counts as stalled, and what its broker does about it (B6)."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.metadata.commands.commands import SetDiskState, SetFeatureLevel
+from flyq.replica.liveness.disk_state import HANDOVER_SECONDS, RECOVERY_SECONDS, DiskReporter, StallDetector
+from tests.support.metadata_cluster import MetadataCluster
+
+
+class Disk:
+    """Runs the detector's probes in simulated time."""
+
+    def __init__(self):
+        self.detector, self.now, self.probes, self.started = StallDetector(), 0.0, 0, None
+
+    def run(self, seconds, latency, waiting=0.0, failed=False):
+        """Return every value that `stalled` had."""
+        seen = set()
+        for _ in range(round(seconds * 4)):
+            self.now += 0.25
+            if self.started is not None and self.started + latency <= self.now:
+                self.detector.probe_finished(max(self.started + latency, self.now - 0.25), failed=failed)
+                self.started = None
+            if self.detector.tick(self.now, waiting):
+                self.started, self.probes = self.now, self.probes + 1
+            seen.add(self.detector.stalled)
+        return seen
+
+
+def test_a_fast_disk_is_never_probed():
+    disk = Disk()
+    disk.detector.write_finished(0.1)
+    assert disk.run(60, 0.01, waiting=0.1) == {False} and disk.probes == 0
+
+
+def test_one_slow_write_costs_one_probe():
+    disk = Disk()
+    disk.detector.write_finished(3.0)
+    assert disk.run(60, 0.01) == {False} and disk.probes == 1
+
+
+@pytest.mark.parametrize(("latency", "failed"), [(0.8, False), (1.9, False), (3, False), (1e9, False), (0.01, True)])
+def test_a_bad_disk_stays_stalled_without_further_writes_until_it_recovers(latency, failed):
+    disk = Disk()
+    disk.detector.write_finished(0.8)
+    disk.run(5, latency, failed=failed)
+    assert disk.run(60, latency, failed=failed) == {True}
+    assert disk.run(RECOVERY_SECONDS - 2.5, 0.01) == {True}
+    disk.run(4, 0.01)
+    probes = disk.probes
+    assert disk.run(60, 0.01) == {False} and disk.probes == probes
+
+
+def test_one_hung_file_is_enough():
+    disk = Disk()
+    assert disk.run(10, 0.01, waiting=4.9) == {False}
+    assert disk.run(10, 0.01, waiting=5.0) == {True}
+
+
+def test_the_level_is_raised_only_for_a_report_and_a_report_is_repeated_until_applied():
+    cluster, reporter = MetadataCluster(0), DiskReporter(1)
+    cluster.register(1, level=6)
+    cluster.register(2, level=5)
+    assert reporter.report(cluster.image, 1, 0, full=True, stalled=False) is None
+    cluster.register(2, level=6)
+    assert reporter.report(cluster.image, 1, 1, full=False, stalled=False) is None
+    assert reporter.report(cluster.image, 1, 2, full=True, stalled=False) == SetFeatureLevel(6)
+    cluster.do(SetFeatureLevel(6))
+    report = SetDiskState(1, 1, True, False)
+    assert [reporter.report(cluster.image, 1, now, full=True, stalled=False) for now in (3, 3.1, 4)] == [
+        report,
+        None,
+        report,
+    ]
+    cluster.do(report)
+    assert reporter.report(cluster.image, 1, 5, full=True, stalled=False) is None
+    assert reporter.report(cluster.image, 1, 6, full=False, stalled=False) == SetDiskState(1, 1, False, False)
+
+
+def test_the_controller_role_goes_only_to_a_live_unimpaired_voter():
+    cluster, reporter = MetadataCluster.at_level(6, 5), DiskReporter(1)
+    cluster.fence(2)
+    cluster.set_disk_state(3, full=True)
+    assert reporter.successor(cluster.image, [2, 3], 0) is None
+    assert reporter.successor(cluster.image, [2, 3, 5, 4], 0) == 5
+    assert reporter.successor(cluster.image, [4], HANDOVER_SECONDS / 2) is None
+    assert reporter.successor(cluster.image, [4], HANDOVER_SECONDS) == 4
