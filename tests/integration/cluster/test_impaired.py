@@ -34,7 +34,7 @@ async def test_a_controller_with_a_stalled_disk_gives_up_every_role(cluster: Pro
     async with client.consumer("t", "sole", **options) as consumer:
         values = sorted([(await consumer.getone()).value for _ in range(2 * PARTITIONS)])
         await consumer.commit()
-        assert await consumer.committed(TopicPartition("t", 0)) == 1
+        assert [found.offset for found in (await consumer.committed(TopicPartition("t", 0))).values()] == [1]
     assert values == [b"kept"] * PARTITIONS + [b"v"] * PARTITIONS
     assert "the disk is hung or very slow" in victim.log.read_text()
 
