@@ -198,6 +198,15 @@ groups:
           description: "Projected from the last hour. Produce requests are rejected when the disk is full."
           runbook: docs/runbook.md#disk-full
 
+      - alert: FlyqCertificateExpiring
+        expr: flyq_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires within 30 days, or has expired"
+          description: "Clients and other brokers refuse connections that use an expired certificate."
+          runbook: docs/runbook.md#certificate
+
       - alert: FlyqEventLoopLag
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_event_loop_lag_seconds_bucket[5m]))) > 0.05
         for: 5m

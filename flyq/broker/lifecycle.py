@@ -178,12 +178,13 @@ class BrokerCore:
         )
         report = await self._partitions.open(control_plane.machine.image)
         control_plane.follow(self._partitions)
-        control_plane.tell(self._events.changed)
         self._security.start(self.registry, control_plane, self.facts)
         async with rollback_check(
             self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
         ):
             lease = await control_plane.join(endpoints, settings.rack, report)
+        # Changes that were replayed while joining happened earlier, at times that this broker does not know.
+        control_plane.tell(self._events.changed)
         self._security.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
         await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         await self._partitions.context.run(self._logs.clear_lossy)
@@ -263,6 +264,7 @@ class BrokerCore:
             control_plane,
             self.facts,
             self._room,
+            settings.certificates,
             by_topic=settings.metrics_by_topic,
         )
         about = DescribeBrokerHandler(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)

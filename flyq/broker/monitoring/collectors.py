@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
@@ -18,6 +18,7 @@ from flyq.model.errors import (
     StorageFull,
     TooManyProducers,
 )
+from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
 from flyq.telemetry.exposition import Snapshot
@@ -45,12 +46,14 @@ class BrokerCollector:
         partitions: PartitionManager,
         control_plane: ControlPlane,
         facts: Callable[[], HealthFacts],
+        certificates: Callable[[], Sequence[CertificateInfo]],
     ) -> None:
         self._context = context
         self._registry = registry
         self._partitions = partitions
         self._control_plane = control_plane
         self._facts = facts
+        self._certificates = certificates
 
     def snapshots(self) -> Iterable[Snapshot | None]:
         yield from self._broker()
@@ -68,6 +71,8 @@ class BrokerCollector:
         if facts.disk_free is not None and facts.disk_total is not None:
             yield one("flyq_disk_free_bytes", facts.disk_free)
             yield one("flyq_disk_total_bytes", facts.disk_total)
+        expiries = [((certificate.use,), certificate.expires_ms // 1000) for certificate in self._certificates()]
+        yield reading("flyq_certificate_expiry_timestamp_seconds", expiries)
 
     def _connections(self) -> Iterator[Snapshot]:
         registry, links = self._registry, self._control_plane.links()

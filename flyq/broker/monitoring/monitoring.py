@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
@@ -12,6 +12,7 @@ from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.observation import ProcessMonitor
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
 from flyq.broker.services.context import LogContext
+from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
 from flyq.storage.datadir.disk_reserve import DiskReserve
@@ -25,6 +26,7 @@ def observe(
     control_plane: ControlPlane,
     facts: Callable[[], HealthFacts],
     room: DiskReserve,
+    certificates: Callable[[], Sequence[CertificateInfo]],
     *,
     by_topic: bool,
 ) -> tuple[ProcessMonitor, GroupLag]:
@@ -36,7 +38,7 @@ def observe(
     lag = GroupLag(context, groups, by_topic=by_topic)
     for prepare in (observation.prepare, logs.prepare, lag.refresh):
         metrics.preparation(prepare)
-    readings = BrokerCollector(context, registry, partitions, control_plane, facts)
+    readings = BrokerCollector(context, registry, partitions, control_plane, facts, certificates)
     for source in (observation.snapshots, readings.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
     return observation, lag

@@ -32,6 +32,11 @@ def cluster() -> None:
 
 cluster.add_command(rebalance)
 
+_AFTER_GROW = """start all brokers once every existing one is converted
+existing partitions stay on the old brokers until you run:
+  flyq admin topics alter TOPIC --replication-factor 3 --wait  # for topics with one replica
+  flyq admin cluster rebalance --wait                          # spreads replicas and leaders"""
+
 
 @cluster.command("describe", epilog=EXIT_CODES)
 @format_option
@@ -321,4 +326,4 @@ def grow(
     )
     emit(form, {"dry_run": dry_run, "brokers": rows}, rows, columns)
     if form == TABLE:
-        note("nothing was changed" if dry_run else "start all brokers once every existing one is converted")
+        note("nothing was changed" if dry_run else _AFTER_GROW)

@@ -66,7 +66,7 @@ def show_deletion(
                 note(f"flyq: warning: {tp}: offset {before[tp]} is past the end ({offsets.stop}) and will be refused")
             else:
                 count += max(0, before[tp] - offsets.start)
-    note(f"{topic}: {count:,} of {total:,} records to delete in {len(ranges)} partition(s)")
+    note(f"{topic}: {count:,} of {total:,} offsets to delete in {len(ranges)} partition(s)")
 
 
 def show_retention(configs: Mapping[str, str]) -> None:

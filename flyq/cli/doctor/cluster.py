@@ -156,9 +156,9 @@ def configurations(facts: Facts) -> Iterator[Finding]:
     alone = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "min.insync.replicas") == "1"]
     loose = [t.name for t in topics if _replicas(t) <= 2 and _value(t, "flush.policy") == "os"]
     loose_many = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "flush.policy") == "os"]
-    yield from _risk(
-        WARNING, single, "replication factor 1: a disk failure loses all records", "recreate the topic with -r 3"
-    )
+    factor = min(3, len(facts.cluster.brokers)) if facts.cluster is not None else 1
+    advice = f"run flyq admin topics alter TOPIC --replication-factor {factor}"
+    yield from _risk(WARNING, single, "replication factor 1: a disk failure loses all records", advice)
     advice = "set min.insync.replicas=2"
     yield from _risk(WARNING, alone, "min.insync.replicas=1: acks=all may be satisfied by a single replica", advice)
     seen = "flush.policy=os with few replicas: a power failure loses acknowledged records"

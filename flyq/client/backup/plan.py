@@ -78,7 +78,8 @@ class RestorePlan:
         if existing is not None and existing.restored_from != self.backup_id:
             state = "is partly restored from another backup" if existing.incomplete else "already exists"
             raise TopicExists(
-                f"topic {topic.name!r} {state}, and a restore never overwrites data; delete it or select other topics"
+                f"topic {topic.name!r} {state}, and a restore never overwrites data; "
+                "select other topics, or delete it if its records are no longer needed"
             )
         defaults = target.broker_configs | target.configs | self.additions.configs
         inherited, original = describe_config(all=defaults), describe_config(all=source.broker_configs | source.configs)

@@ -142,7 +142,8 @@ class RestCluster:
         for broker, answer in told.items():
             for at, event in enumerate(answer.events):
                 key = (event.index, event.text) if event.index else (broker, at, "")
-                rows.setdefault(key, {**whole(event), "broker_id": None if event.index else broker})
+                row = rows.setdefault(key, {**whole(event), "broker_id": None if event.index else broker})
+                row["at_ms"] = min(row["at_ms"], event.at_ms)  # a broker that lagged saw the change later
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
         return json_response({"events": events[:limit]})
 

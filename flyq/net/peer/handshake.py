@@ -11,7 +11,7 @@ from typing import cast
 
 from flyq.model.errors import FlyqError
 from flyq.net.peer.link import Link
-from flyq.net.peer.transport import Hello, Refusal, WrongVersion
+from flyq.net.peer.transport import DuplicateNode, Hello, Refusal, WrongVersion
 from flyq.security.tls.identity import Identity
 
 _log = logging.getLogger("flyq.raft.transport")
@@ -56,6 +56,9 @@ async def heard(link: Link, own: Identity, members: Collection[int], peer: int |
     who it is. Raises `RefusedError`."""
     try:
         hello = await link.hear_hello()
+    except DuplicateNode as error:
+        # Retried soon: the other process may be about to exit.
+        raise RefusedError(Refusal.DUPLICATE, error.message, broke=True) from None
     except WrongVersion as error:
         raise RefusedError(Refusal.VERSION, error.message) from None
     except FlyqError as error:

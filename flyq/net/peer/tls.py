@@ -233,7 +233,12 @@ class TlsTransport:
             link.trust()
             hello = await heard(link, self.identity, self._peers, peer)
             peer = hello.node_id
-            await self._settle_duplicates(peer, hello)
+            try:
+                await self._settle_duplicates(peer, hello)
+            except RefusedError:
+                link.say_hello(msgspec.structs.replace(self._own_hello(), duplicate=True))
+                await link.close(0.5)  # an abort would discard the hello
+                raise
             link.say_hello(self._own_hello())
             self._check_voters(hello)  # after the hello, so that both sides can log the reason
             self._strangers.pop(link, None)

@@ -26,6 +26,7 @@ from flyq.model.limits import (
 PROTOCOL_VERSION = 1
 """Of Raft's messages; raised when frames or messages change so that an older node cannot follow."""
 LIFE_SIZE = 16
+_DUPLICATE = "duplicate"
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -38,6 +39,8 @@ class Hello(msgspec.Struct, frozen=True):
     rejoin: bool = False
     voters: tuple[int, ...] = ()
     """Sent only once the voter set has grown; both sides must then name the same one (RF21)."""
+    duplicate: bool = False
+    """Refuses the dialing node because another process has its id. Older versions see a malformed hello."""
 
 
 class Refusal(enum.Enum):
@@ -102,6 +105,8 @@ class Transport(Protocol):
 
 
 def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
+    if hello.duplicate:
+        return encode([protocol, _DUPLICATE])
     fields = [protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.life, hello.rejoin]
     return encode([*fields, list(hello.voters)] if hello.voters else fields)
 
@@ -110,8 +115,12 @@ class WrongVersion(InvalidRequest):
     """A hello of another version of the protocol, or for another port."""
 
 
+class DuplicateNode(InvalidRequest):
+    """The peer is connected to another process that has this node's id."""
+
+
 def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> Hello:
-    """Raises `MalformedCbor`, `WrongVersion` or `InvalidRequest`."""
+    """Raises `MalformedCbor`, `WrongVersion`, `DuplicateNode` or `InvalidRequest`."""
     fields: Any = decode(body, max_depth=2)
     if not isinstance(fields, list) or not fields or type(fields[0]) is not int:
         raise InvalidRequest("a hello must be a list that starts with the protocol version")
@@ -119,6 +128,11 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
         raise WrongVersion(
             f"the peer uses protocol {fields[0]} and this port {protocol}: check its FlyQ version and the configured "
             "ports"
+        )
+    if fields[1:] == [_DUPLICATE]:
+        raise DuplicateNode(
+            "another running process has this broker's id. If this broker was replaced (flyq admin brokers replace), "
+            "stop it and never start it again; two brokers must not share an id"
         )
     voters = fields.pop() if len(fields) == 7 and type(fields[6]) is list and fields[6] else []
     if any(type(voter) is not int for voter in voters):

@@ -395,8 +395,9 @@ async def test_a_second_process_with_the_same_id_is_refused_while_the_first_live
     transport, events = await net.node(0, [1])
     first, _ = await net.node(1, [0], Recorder(1, b"A" * 16))
     assert (await events.next())[:2] == ("connected", 1)
-    _, second_events = await net.node(1, [0], Recorder(1, b"B" * 16))
-    await eventually(lambda: transport.refused[Refusal.DUPLICATE] > 0)
+    second, second_events = await net.node(1, [0], Recorder(1, b"B" * 16))
+    await eventually(lambda: transport.refused[Refusal.DUPLICATE] > 0 and second.refused[Refusal.DUPLICATE] > 0)
+    assert "If this broker was replaced" in caplog.text
     assert second_events.events.empty()
     assert any("must not share an id" in record.getMessage() for record in caplog.records)
     await first.stop()

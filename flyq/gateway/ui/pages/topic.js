@@ -138,7 +138,7 @@ export default async function topic(page) {
       [`${path}/partitions?${after}`]: (answer) => {
         for (const log of answer.partitions) logs.set(log.partition, log);
         table.draw();
-        put(page.sub, [many(rows.length, "partition"), ...(logs.size >= rows.length ? [many(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "record"), bytes(sum((log) => log.size))] : [])].join(" · "));
+        put(page.sub, [many(rows.length, "partition"), ...(logs.size >= rows.length ? [many(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
       },
     });
   }

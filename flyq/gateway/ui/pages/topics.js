@@ -43,7 +43,7 @@ export function picker(page, found, { problems = false } = {}) {
 /** How a topic is, as metadata has it. */
 export const summary = ([leaderless, behind]) => (leaderless ? state("bad", `${count(leaderless)} without leader`) : behind ? state("warn", `${count(behind)} under-replicated`) : state("ok", "in sync"));
 
-/** Records, bytes and speed of topics, from what their leaders say now and said before. */
+/** Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count. */
 class Sizes {
   constructor() { this.known = new Map(); }
 
@@ -79,7 +79,7 @@ export default async function topics(page) {
       { title: "Partitions", num: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
       { title: "Replicas", num: true, low: true, of: (row) => row.replicas, by: (row) => row.replicas },
       { title: "State", of: (row) => [row.leaderless, row.under_replicated], draw: summary, by: (row) => row.leaderless * 1e6 + row.under_replicated },
-      { title: "Records", num: true, low: true, of: (row) => count(of("records")(row)) },
+      { title: "Offsets", num: true, low: true, of: (row) => count(of("records")(row)) },
       { title: "Size", num: true, of: (row) => bytes(of("size")(row)) },
       { title: "Bytes in", num: true, of: (row) => bytesPerSecond(of("speed")(row)) },
     ],

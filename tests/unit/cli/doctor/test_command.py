@@ -269,6 +269,7 @@ def test_risky_configurations() -> None:
     assert [(finding.severity, finding.what) for finding in found] == [
         (WARNING, "topic one"), (WARNING, "topic alone"), (WARNING, "topic loose"), (INFO, "topic os"),
     ]  # fmt: skip
+    assert found[0].advice == "run flyq admin topics alter TOPIC --replication-factor 3"
     # one broker has one copy of everything: that is known
     assert wrong(doctor_cluster.configurations(Facts(cluster=cluster(at(1)), topics=[topics[1]]))) == []
 

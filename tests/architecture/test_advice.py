@@ -1,0 +1,56 @@
+"""Every `flyq ...` command in messages, the runbook, alerts and the dashboard exists, with its options."""
+
+import ast
+import re
+from pathlib import Path
+
+import click
+import pytest
+
+from flyq.cli.root import COMMANDS, root
+
+ROOT = Path(__file__).parents[2]
+COMMAND = re.compile(rf"(?<![\w/.-])flyq ((?:{'|'.join(COMMANDS)})\b[^`;()\n|\"#]*)")
+TEXTS = ("docs/runbook.md", "docs/operations/*.md", "deploy/prometheus/alerts.yml", "flyq/gateway/ui/**/*.js*")
+
+
+def strings(node):
+    if isinstance(node, ast.JoinedStr):
+        yield "".join(part.value if isinstance(part, ast.Constant) else " VALUE" for part in node.values)
+    elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield node.value
+    else:
+        for child in ast.iter_child_nodes(node):
+            yield from strings(child)
+
+
+def advised():
+    for path in (ROOT / "flyq").rglob("*.py"):
+        if "flyq " in (source := path.read_text()):
+            yield from ((path, found) for text in strings(ast.parse(source)) for found in COMMAND.findall(text))
+    for pattern in TEXTS:
+        for path in ROOT.glob(pattern):
+            yield from ((path, found) for found in COMMAND.findall(path.read_text()))
+
+
+def problem(text):
+    """Advice is embedded in prose, so only subcommands and options are checked, up to the end of the clause."""
+    words = re.split(r"[.,:](?: |$)| shows ", text)[0].split()
+    command, context = root, click.Context(root)
+    while isinstance(command, click.Group) and words and re.fullmatch("[a-z][a-z-]*", words[0]):
+        if (command := command.get_command(context, name := words.pop(0))) is None:
+            return f"no command {name}"
+    known = {"--help", *(name for option in command.params for name in (*option.opts, *option.secondary_opts))}
+    unknown = {word.partition("=")[0] for word in words if re.match("--?[a-z]", word)} - known
+    return f"no option {min(unknown)}" if unknown else None
+
+
+def test_advised_commands_exist():
+    found = list(advised())
+    assert len(found) > 100
+    assert [(path.name, text, why) for path, text in found if (why := problem(text))] == []
+
+
+@pytest.mark.parametrize("text", ["admin topics recreate T", "admin topics alter T --replicas 3"])
+def test_wrong_advice_is_noticed(text):
+    assert problem(text)

@@ -1,0 +1,16 @@
+"""`GET /v1/activity`."""
+
+import json
+from types import SimpleNamespace
+
+from flyq.gateway.rest import cluster
+from flyq.model.messages.history import EventInfo
+
+
+async def test_an_event_has_the_time_at_which_it_was_first_seen():
+    async def history(request, samples):
+        times = {1: 9_000, 2: 1_000, 3: 1_002}
+        return {n: SimpleNamespace(events=[EventInfo(at, "topics", "created: t", index=4)]) for n, at in times.items()}
+
+    response = await cluster.RestCluster.activity(SimpleNamespace(_history=history), SimpleNamespace(query={}))
+    assert [event["at_ms"] for event in json.loads(response.body)["events"]] == [1_000]
