@@ -232,6 +232,7 @@ class BrokerCore:
             advertised=settings.advertised,
             topic_defaults=dict(settings.topic_defaults),
             make_room=self._room.make_room,
+            disk_full=lambda: partitions.context.disk_full,
             raft=control_plane.raft,
             peer_calls=control_plane.calls,
             bounded=control_plane.bounded,

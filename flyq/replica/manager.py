@@ -288,7 +288,8 @@ class PartitionManager:
         ]
         if not wanted:
             return
-        made = await self._log_dirs.create(wanted)
+        full = self.context.disk_full  # S7: new directories must not use the space that is kept for metadata
+        made = StorageFull(full) if full else await self._log_dirs.create(wanted)
         if not isinstance(made, FlyqError):
             for log in made.values():
                 self._serve(log)

@@ -191,6 +191,8 @@ class ClusterContext(BrokerContext):
     topic_defaults: dict[str, str] = {}
     make_room: Callable[[], bool] = lambda: False
     """Releases the reserve of a full disk for commands that free space (S7). Blocks."""
+    disk_full: Callable[[], str] = lambda: ""
+    """Why this broker refuses records, or an empty string (S7)."""
     raft: RaftView | None = None
     """None on a standalone broker, as are `peer_calls` and `bounded`."""
     peer_calls: Calls | None = None

@@ -11,6 +11,7 @@ from flyq.metadata.commands.commands import (
     AddPartitions,
     AlterTopicConfigs,
     Command,
+    CreateTopic,
     DeleteTopic,
     SetFeatureLevel,
     encode_command,
@@ -53,6 +54,8 @@ class Proposer:
         """Commit the command; returns its payload when it is applied here. After `timeout_ms` without an answer it
         raises `RequestTimedOut`: the outcome is not known then (R6). In a cluster it ends at `deadline` (the loop's
         time; None = that of `timeout_ms`), as consensus says: `NotAvailable` when nothing was done."""
+        if isinstance(command, CreateTopic | AddPartitions):
+            self._check_room()
         loop = asyncio.get_running_loop()
         if deadline is None and timeout_ms is not None:
             deadline = loop.time() + timeout_ms / 1000 - _MARGIN_SECONDS
@@ -66,6 +69,13 @@ class Proposer:
             raise RequestTimedOut(
                 "the change was not confirmed in time and may still take effect; check the current state"
             ) from None
+
+    def _check_room(self) -> None:
+        """S7: refuse new partitions if no live broker could create them."""
+        context, image = self._context, self._context.image()
+        others = (broker for broker in image.brokers.values() if broker.broker_id != context.broker_id)
+        if (reason := context.disk_full()) and all(broker.fenced or broker.disk_full for broker in others):
+            raise StorageFull(reason)
 
     async def raise_level(self, level: int, deadline: float | None) -> None:
         """Raise the cluster's feature level to `level`, provided that every broker supports it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
@@ -22,6 +23,7 @@ R = TypeVar("R", bound=m.Message)
 GRACE_SECONDS = 2.0
 """How much longer the client waits than the timeout that it gives the broker."""
 _CONTROLLER_SECONDS = 2.0
+_QUIET_SECONDS = 1.0
 _BROKER_SECONDS = 3.0
 """The limit for a connection or response when all brokers are queried, because one may be down."""
 
@@ -54,6 +56,7 @@ class RequestExecutor:
 
     async def _controller(self) -> Connection:
         self.cluster.check_open()
+        await self._confirm_controller()
         controller = self.cluster.cache.controller
         if controller is None or controller not in self.cluster.cache.brokers:
             return await self.cluster.any_connection()
@@ -62,6 +65,16 @@ class RequestExecutor:
                 return await self.cluster.connection(controller)
         except (TimeoutError, FlyqError):  # nothing was sent: another broker can safely be tried
             return await self.cluster.any_connection(frozenset((controller,)))
+
+    async def _confirm_controller(self) -> None:
+        """Refresh the metadata if the controller has been quiet: a hung broker keeps its connections open."""
+        cluster, controller = self.cluster, self.cluster.cache.controller
+        if controller is None or len(cluster.cache.brokers) < 2 or not (known := cluster.ready_connection(controller)):
+            return
+        if asyncio.get_running_loop().time() - known.last_received > _QUIET_SECONDS:
+            with contextlib.suppress(TimeoutError, FlyqError):
+                async with asyncio.timeout(_CONTROLLER_SECONDS):
+                    await cluster.refresh((), avoid=(controller,))
 
     async def ask_brokers(
         self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None

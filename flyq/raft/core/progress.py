@@ -11,6 +11,10 @@ from flyq.raft.core.snapshot_sender import SnapshotSender
 from flyq.raft.journal_format import Entry
 from flyq.raft.messages import AppendReply
 
+UNANSWERED_PROBES = 4
+"""A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After so many probes without any
+response the leader streams anyway, so that the follower still learns that others have taken over its roles."""
+
 
 class Progress:
     """Probes with one append at a time until the logs match, then streams within a window. Sends a snapshot if the
@@ -21,6 +25,7 @@ class Progress:
         self.rejoin = False
         self.sender: SnapshotSender | None = None
         self._streaming = self._probe_sent = False
+        self._unanswered: int | None = 0  # None once the follower has responded or reconnected in this term
         self._sent_commit = 0
         self._in_flight: deque[tuple[int, int]] = deque()  # the last index and size of each append
         self._in_flight_bytes = 0
@@ -36,6 +41,9 @@ class Progress:
         first = next_index[peer]
         if self.sender is None and first <= state.log.base_index:
             self.sender = SnapshotSender(state)
+        if heartbeat and self._unanswered is not None:
+            self._unanswered += 1
+            self._streaming |= self._unanswered > UNANSWERED_PROBES
         if self.sender is not None:
             if chunk := self.sender.next_chunk(now, heartbeat):
                 self._peers.send(peer, chunk)
@@ -62,7 +70,7 @@ class Progress:
 
     def on_reply(self, response: AppendReply) -> None:
         """Update the match index and the window. A rejoining follower's entries do not count (RF18)."""
-        self.rejoin = response.rejoin
+        self.rejoin, self._unanswered = response.rejoin, None
         if response.rejoin:
             self._library.reset_match(self._peer)
         elif response.matched > self.match:
@@ -83,6 +91,7 @@ class Progress:
 
     def on_connection_changed(self, *, restarted: bool) -> None:
         """Messages in flight are lost. A restarted follower may also have lost its disk."""
+        self._unanswered = None
         if restarted:
             self._library.reset_match(self._peer)
             self.rejoin = False

@@ -36,8 +36,21 @@ async def test_a_controller_with_a_stalled_disk_gives_up_every_role(cluster: Pro
         await consumer.commit()
         assert [found.offset for found in (await consumer.committed(TopicPartition("t", 0))).values()] == [1]
     assert values == [b"kept"] * PARTITIONS + [b"v"] * PARTITIONS
+    assert victim.node_id in [broker.broker_id for broker in (await victim.metadata()).brokers]  # not fenced
     assert "the disk is hung or very slow" in victim.log.read_text()
 
     victim.order_disk()
     await cluster.in_sync(60)
     assert "the disk responds again" in victim.log.read_text()
+
+
+async def test_a_quiet_client_does_not_send_changes_to_a_frozen_controller(cluster: ProcessCluster) -> None:
+    client = await cluster.client()
+    await client.admin.create_topics({"before": {}})
+    victim = await cluster.raft_leader()
+    victim.pause()
+    try:
+        await cluster.raft_leader(but=[victim])
+        assert (await client.admin.create_topics({"after": {}}))["after"].topic_id > 0
+    finally:
+        victim.resume()
