@@ -49,6 +49,8 @@ from flyq.model.messages.group import (
     JOIN,
     LEAVE,
     LEAVE_STATIC,
+    STATIC_LEASE_SECONDS,
+    STATIC_PREFIX,
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
     Subscription,
@@ -405,8 +407,21 @@ class GroupCoordinator:
                 self._propose_join(request, client_id, host)
             return
         self._check_join(request, moment)
+        self._release_instance(request, moment)
         self._joining[known] = PendingMember(token, request, moment.now)
         self._propose_join(request, client_id, host)
+
+    def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
+        """Make the holder of the joining member's instance id leave temporarily, once its lease has expired (O4)."""
+        group = self._groups.get(request.group)
+        holder = None if group is None or request.instance is None else group.state.instances.get(request.instance)
+        if group is None or holder is None or not holder.startswith(STATIC_PREFIX):
+            return
+        state, live = group.state.members[holder], group.live[holder]
+        last_response = live.until - state.session_ms / 1000
+        if state.kafka is None and not live.leaving and moment.now >= last_response + STATIC_LEASE_SECONDS:
+            live.leaving = live.comes_back = True
+            self._remove(group, holder, live, moment, away=True)
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         if len(self._joining) >= MOST_JOINING or not self._join_limiter.may_join(request.group, moment.now):
@@ -418,7 +433,9 @@ class GroupCoordinator:
         if request.assignor:
             ASSIGNORS.get(request.assignor)
         group = self._groups.get(request.group)
-        if group is not None and len(group.state.members) >= number_of(group.state.configs, MAX_MEMBERS):
+        if group is None or (request.instance is not None and request.instance in group.state.instances):
+            return  # a static member replaces its predecessor
+        if len(group.state.members) >= number_of(group.state.configs, MAX_MEMBERS):
             raise GroupFull(f"the group is full: it has {len(group.state.members)} members")
 
     def _propose_join(self, request: GroupHeartbeatRequest, client_id: str, host: str) -> None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
 
 _GRACE = 1.0
-"""Seconds for the loop to say whether a record was taken after all."""
+"""Seconds that a timed-out `send` waits while the loop is passing a record to the producer."""
 
 log = logging.getLogger("flyq.client")
 
@@ -154,24 +154,34 @@ class Delivery:
         self._tell = [waiter]
         self._urgent = True
 
-    def _wait_taken(self) -> None:
-        """Wait until it has room in the producer's buffer, or has failed. Interrupted: the record is taken back."""
+    def _put_and_wait(self) -> None:
+        """Enqueue the record and wait until it is buffered or has failed. Withdraw it if interrupted."""
         taken = threading.Event()
-        background = self._inbox.background
-        background.tell(lambda: self._inbox.when_taken(self, taken.set))
+        self._tell = []  # makes the loop take the record under `Inbox.taking`
+        self._inbox.put(self)
         limit = seconds_left()
         try:
-            in_time = taken.wait(None if limit < 0 else limit)
+            self._inbox.background.tell(lambda: self._inbox.when_taken(self, taken.set))
+            if taken.wait(None if limit < 0 else limit):
+                return
         except BaseException:
-            background.tell(self._withdraw)
+            self._withdraw_now(0)
             raise
-        if not in_time:
-            answered = threading.Event()
-            background.tell(self._withdraw)
-            background.tell(answered.set)
-            answered.wait(_GRACE)
-            if self._inner is None:  # else there was room at that very moment
-                raise TimeoutError(f"the buffer was still full after {limit:g} s")
+        if not self._withdraw_now(_GRACE):
+            raise TimeoutError(f"the send to {self._topic} timed out after {limit:g} s; it may still be delivered")
+        if self._inner is None:  # otherwise there was room at the last moment
+            raise TimeoutError(f"the buffer was still full after {limit:g} s; the record was not sent")
+
+    def _withdraw_now(self, timeout: float) -> bool:
+        """Withdraw the record in this thread, because the loop may be blocked. Return whether the outcome is known."""
+        if not self._inbox.taking.acquire(timeout=timeout):
+            self._inbox.background.tell(self._withdraw)
+            return False
+        try:
+            self._withdraw()
+        finally:
+            self._inbox.taking.release()
+        return True
 
     # -- in the loop --------------------------------------------------------------------------------------
 
@@ -261,12 +271,13 @@ class Inbox:
 
     __slots__ = (
         "_awake", "_close_timeout_ms", "_end", "_entries", "_most", "_producer", "_put_bytes", "_room", "_taken_bytes",
-        "_when_taken", "background", "closed", "handoff", "lock", "used",
+        "_when_taken", "background", "closed", "handoff", "lock", "taking", "used",
     )  # fmt: skip
 
     def __init__(self, background: Background, producer: AsyncProducer, close_timeout_ms: int) -> None:
         self.background = background
         self.lock = threading.Lock()
+        self.taking = threading.Lock()  # held while a record that its sender may withdraw is passed to the producer
         self._put_bytes = 0  # written by threads
         self._taken_bytes = 0  # written by the loop
         self.closed = False
@@ -398,7 +409,11 @@ class Inbox:
             entry = self._entries[0]
             if isinstance(entry, Delivery):
                 try:
-                    entry._take(self._producer)
+                    if entry._tell is None:
+                        entry._take(self._producer)
+                    else:
+                        with self.taking:
+                            entry._take(self._producer)
                 except BufferFull:
                     return entry
                 self._taken_bytes += entry._size

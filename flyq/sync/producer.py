@@ -20,7 +20,7 @@ from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
+from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, FlyqError
 from flyq.model.limits import MIB
 from flyq.records.builder import check_timestamp, record_size
 from flyq.records.message import HeadersLike, Message
@@ -159,6 +159,8 @@ class Producer(Generic[K, V]):
         Raises:
             InvalidRecord: A field has an invalid type or value.
             ClientClosed: The producer is closed.
+            TimeoutError: The `flyq.sync.timeout` expired. The record was not sent, unless the message says that it may
+                still be delivered.
         """
         if self._background.forked:
             self._reopen()
@@ -172,10 +174,10 @@ class Producer(Generic[K, V]):
             handoff.now_ms = _wall_ms()
         self._background.check()
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
-        waits = not self._inbox.has_room(delivery._size)
-        self._inbox.put(delivery)
-        if waits:
-            delivery._wait_taken()
+        if self._inbox.has_room(delivery._size):
+            self._inbox.put(delivery)
+        else:
+            delivery._put_and_wait()
         return delivery
 
     def send_and_wait(
@@ -252,7 +254,12 @@ class Producer(Generic[K, V]):
 
         self._check_open()
         self._inbox.used = True
-        return self._background.run(send)
+        try:
+            return self._background.run(send)
+        except TimeoutError as error:
+            if isinstance(error, FlyqError):
+                raise
+            raise TimeoutError(f"{error}; some of the records for {topic} may still be delivered") from None
 
     # -- room, flush, close -------------------------------------------------------------------------------
 

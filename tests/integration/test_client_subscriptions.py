@@ -72,3 +72,23 @@ def test_the_sync_client(flyq_broker) -> None:
         flyq_broker.create_topic("t")
         client.producer().send_and_wait("t", b"1")
         assert matching.getone().value == waiting.getone().value == b"1"
+
+
+@pytest.mark.parametrize("subscription", [{"pattern": "e-.*"}, {}], ids=["pattern", "names"])
+async def test_a_commit_drops_the_offsets_of_a_deleted_topic(client, subscription) -> None:
+    names = ["e-a", "e-b"]
+    for name in names:
+        await create_with_record(client, name, b"v")
+    options = {"group_id": "g", "enable_auto_commit": False, "auto_offset_reset": "earliest", **subscription}
+    deleted, kept = (flyq.TopicPartition(name, 0) for name in names)
+    async with asyncio.timeout(30), client.consumer([] if subscription else names, **options) as consumer:
+        assert {(await consumer.getone()).topic for _ in names} == set(names)
+        await client.admin.delete_topics(["e-a"])
+        await consumer.commit()
+        assert (await consumer.committed(kept))[kept].offset == 1
+        while deleted in consumer.assignment or deleted in consumer._session.assignments.by_tp:
+            await consumer.getmany(timeout_ms=50)
+        await consumer.commit({deleted: 1, kept: 0})
+        assert (await consumer.committed(kept))[kept].offset == 0
+        with pytest.raises(flyq.errors.CommitFailed):
+            await consumer.commit({flyq.TopicPartition("never-read", 0): 1})

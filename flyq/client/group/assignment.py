@@ -209,6 +209,8 @@ class AssignmentState:
         self.in_hand: dict[AssignedPartition, None] = {}
         self.lost_in_hand: dict[TopicPartition, None] = {}
         """Partitions that were lost with records in the user's hands, or done and not committed."""
+        self.topics_read: set[str] = set()
+        """The topics of all current and former partitions."""
 
     def add(self, owned: AssignedPartition) -> None:
         self.by_key[owned.key] = owned
@@ -217,6 +219,7 @@ class AssignmentState:
         """It is read from now on."""
         owned.tp, owned.state = tp, state
         self.by_tp[tp] = owned
+        self.topics_read.add(tp.topic)
 
     def recreated(self, state: PartitionState) -> None:
         """Start over in a manually assigned partition whose topic has a new id."""

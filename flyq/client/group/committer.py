@@ -20,6 +20,7 @@ from flyq.model.errors import (
     OffsetConflict,
     StaleMemberEpoch,
     UnknownMember,
+    UnknownTopicId,
 )
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.messages.offset import OffsetCommitRequest, OffsetCommitResult
@@ -108,7 +109,10 @@ class Committer:
         if refused := {h: offset for h, offset in mine.items() if isinstance(results[h.key], OffsetConflict)}:
             results |= await self._past_own(stamp, refused, deadline)
         for owned, offset in mine.items():
-            outcome[owned] = _commit_error(owned, offset, results[owned.key])
+            if self._is_member and isinstance(results[owned.key], UnknownTopicId):  # the topic was deleted
+                owned.committed, outcome[owned] = offset, None
+            else:
+                outcome[owned] = _commit_error(owned, offset, results[owned.key])
         return outcome
 
     async def _past_own(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
+from contextlib import suppress
 from datetime import timedelta
 from types import TracebackType
 from typing import Any
@@ -36,7 +37,7 @@ from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handle
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.model.errors import UndecodableRecord, UsageError
+from flyq.model.errors import FlyqError, UndecodableRecord, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 
@@ -255,7 +256,17 @@ class GroupConsumer(Consumer[K, V]):
                 owned.done = wanted[owned]
         for error in filter(None, outcome.values()):
             raise error
-        refuse_lost(lost)
+        refuse_lost(await self._without_deleted(lost))
+
+    async def _without_deleted(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
+        """Leave out a member's former partitions whose topic was deleted: no record of them will be redelivered."""
+        names = {tp.topic for tp in partitions} & self._session.assignments.topics_read
+        if not names or self._session.membership is None:
+            return partitions
+        with suppress(FlyqError):
+            await self._cluster.refresh(names)
+        deleted = {name for name in names if isinstance(self._cluster.cache.errors.get(name), UnknownTopic)}
+        return [tp for tp in partitions if tp.topic not in deleted]
 
     @checked
     async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:

@@ -2,6 +2,9 @@
 
 The session is measured from when the last successful heartbeat was sent, so it expires here before the coordinator
 reassigns any partition. Within a member epoch the assignment only shrinks; additions need a higher epoch.
+
+A static member also has a lease, which is shorter than a session. Without the lease it keeps its partitions but
+delivers nothing, so that a restarted process can take them over before the session expires.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ from flyq.model.messages.group import (
     JOIN,
     LEAVE,
     LEAVE_STATIC,
+    STATIC_LEASE_SECONDS,
+    STATIC_PREFIX,
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
 )
@@ -111,7 +116,8 @@ class GroupMember:
         self.group = group
         self.topics = sorted(set(topics))
         self.state = State.JOINING
-        self.member_id = new_id()
+        self._id_prefix = b"" if instance is None else STATIC_PREFIX
+        self.member_id = self._id_prefix + new_id()
         self.epoch = JOIN
         self.leader_epoch = 0
         self.owned: set[PartitionKey] = set()
@@ -127,6 +133,8 @@ class GroupMember:
         self._commit_seq = 0
         self._sent: dict[int, float] = {}
         self._session_until = float("-inf")
+        self._lease_seconds = float("inf") if instance is None else STATIC_LEASE_SECONDS
+        self._lease_until = float("-inf")
         self._next = now
         self._interval = RETRY_SECONDS
         self._polled_at = now
@@ -142,16 +150,21 @@ class GroupMember:
     def may_hand_out(self, partition: PartitionKey, now: float) -> bool:
         """May a record of it be given to the application now? Ask before each one (O3)."""
         free = partition in self.owned and partition not in self.releasing
-        return free and self.state is State.MEMBER and self.holds_session(now)
+        return free and self.state is State.MEMBER and self.holds_lease(now)
 
     def holds_session(self, now: float) -> bool:
         """Is what it owns still its own?"""
         return self.state in (State.MEMBER, State.LEAVING) and now < self._session_until
 
+    def holds_lease(self, now: float) -> bool:
+        """Whether no other member can have its partitions yet. For a dynamic member, this equals `holds_session`."""
+        return self.holds_session(now) and now < self._lease_until
+
     @property
-    def session_until(self) -> float:
-        """When what it owns stops to be its own, unless a heartbeat is answered before."""
-        return self._session_until if self.state in (State.MEMBER, State.LEAVING) else float("-inf")
+    def delivers_until(self) -> float:
+        """When the session or the lease expires, unless a heartbeat succeeds first."""
+        is_member = self.state in (State.MEMBER, State.LEAVING)
+        return min(self._session_until, self._lease_until) if is_member else float("-inf")
 
     def polled(self, now: float) -> None:
         """The application asks for records, or says that it is alive."""
@@ -279,11 +292,15 @@ class GroupMember:
     def _well(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
         """One more session, from when the heartbeat was sent."""
         self._session_until = max(self._session_until, sent + response.session_ms / 1000)
-        self._interval = max(0.01, response.heartbeat_ms / 1000)
+        self._lease_until = max(self._lease_until, sent + self._lease_seconds)
+        self._interval = max(0.01, min(response.heartbeat_ms / 1000, self._lease_seconds / 3))
         if self.state is State.LEAVING:
             return
         if now >= self._session_until:
             self._lose("the heartbeat response arrived after the session timed out", now)
+            return
+        if now >= self._lease_until:  # another process may have taken over the assignment in this response
+            self._beat_soon(now)
             return
         self.state = State.MEMBER
         self._next = sent + self._interval
@@ -340,7 +357,7 @@ class GroupMember:
 
     def _join_as_new_member(self, now: float) -> None:
         self.state = State.JOINING
-        self.member_id = self._new_id()
+        self.member_id = self._id_prefix + self._new_id()
         self.epoch = JOIN
         self._sent.clear()
         self._commit_seq = 0

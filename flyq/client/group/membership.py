@@ -271,4 +271,4 @@ class Membership:
     def _publish(self) -> None:
         member = self._member
         usable = {key: serial for key, serial in self._serials.items() if key not in member.releasing}
-        self.view = View(MappingProxyType(usable), member.session_until, member.state)
+        self.view = View(MappingProxyType(usable), member.delivers_until, member.state)

@@ -24,6 +24,11 @@ ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
 """A member's `progress`: more partitions may follow shortly; the rest is still owned by other members; it has all."""
 
 GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
+STATIC_PREFIX = b"flyq-static-"
+"""Starts the id of a static member that keeps to `STATIC_LEASE_SECONDS`. Ids are stored, so every coordinator knows."""
+STATIC_LEASE_SECONDS = 6.0
+"""How long after sending an acknowledged heartbeat such a member may deliver records (O4). Part of the protocol."""
+
 MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
 InstanceId = Annotated[bytes, Meta(min_length=1, max_length=MAX_INSTANCE_ID)]

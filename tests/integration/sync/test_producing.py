@@ -268,3 +268,24 @@ def test_partitions(client: sync.Client) -> None:
             assert producer.send_and_wait("many", b"v", partition=partition).partition == partition
     ends = client.admin.list_offsets({TopicPartition("many", p): "latest" for p in range(3)})
     assert [ends[TopicPartition("many", p)].offset for p in range(3)] == [1, 1, 1]
+
+
+def test_a_send_that_times_out_while_the_loop_is_blocked_is_not_sent(client: sync.Client, topic: str) -> None:
+    blocked, resume = threading.Event(), threading.Event()
+    with client.producer(buffer_memory=4096) as producer:
+        producer.send_and_wait(topic, b"first")
+        producer._background.tell(lambda: (blocked.set(), resume.wait(LONG_SECONDS)))
+        blocked.wait(LONG_SECONDS)
+        try:
+            producer.send(topic, b"x" * 3000, partition=99)  # fails in the loop, which makes room for the next record
+            with pytest.raises(TimeoutError, match="was not sent"), sync.timeout(0.05):
+                producer.send(topic, b"y" * 3000)
+        finally:
+            resume.set()
+        producer.send_and_wait(topic, b"last")
+    assert [record.value for record in read(client, topic, 2)] == [b"first", b"last"]
+
+
+def test_a_send_many_that_times_out_reports_an_unknown_outcome(silent: sync.Client) -> None:
+    with silent.producer() as producer, pytest.raises(TimeoutError, match="may still be delivered"), sync.timeout(0.05):
+        producer.send_many("t", [b"v"])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from flyq.client.group.member import State
 from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic, SetFeatureLevel
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets, SetGroup
@@ -14,6 +16,8 @@ from tests.sim.groups.world import World
 
 GROUPS = (b"one", b"two \xff\x00", b"three")
 ALONE = b"alone"
+SERVICE = b"service"
+SERVICE_SECONDS = 10.0
 
 
 class Faults:
@@ -113,16 +117,33 @@ class Faults:
         alive = [c for c in world.consumers if not c.dead]
         if len(alive) >= 7:
             return
-        self.names += 1
         group = rng.choice(GROUPS[:2] if rng.random() < 0.9 else GROUPS)
         instance = rng.choice((b"i1", b"i2")) if rng.random() < 0.25 else None
         topics = ["a"] if rng.random() < 0.6 else ["a", "b"]
-        world.consumers.append(Consumer(world, self.names, group, topics, instance))
+        self.start(group, topics, instance)
+
+    def start(self, group: bytes, topics: list[str], instance: bytes | None) -> Consumer:
+        self.names += 1
+        self.world.consumers.append(Consumer(self.world, self.names, group, topics, instance))
+        return self.world.consumers[-1]
 
     def consumer_dies(self) -> None:
         consumer = self._consumer()
         if consumer is not None:
             consumer.dead = True
+
+    def static_member_restarts(self) -> None:
+        """The old process is killed, or lives on without reaching the coordinator."""
+        world = self.world
+        alive = [c for c in world.consumers if not c.dead]
+        static = [c for c in alive if c.instance is not None]
+        if not static:
+            self.start(world.rng.choice(GROUPS[:2]), ["a"], b"i1")
+            return
+        old = world.rng.choice(static)
+        old.dead = len(alive) >= 7 or world.rng.random() < 0.5
+        old.silent = (world.now, world.now + world.rng.choice((4.0, 8.0, 25.0)))
+        self.start(old.group, old.member.topics, old.instance)
 
     def consumer_stands_still(self) -> None:
         consumer = self._consumer()
@@ -247,6 +268,44 @@ class Faults:
         require(self.applied(), "liveness: a broker does not catch up")
         world.oracle.deep()
 
+    def check_service(self) -> None:
+        """In a healed cluster: join, commit and a static restart each work in time while a coordinator stays dead."""
+        world = self.world
+        for client in (*world.consumers, *getattr(world, "kafka_clients", ())):
+            client.dead = True
+        for stranger in world.strangers:
+            stranger.stopped = True
+        member = self.start(SERVICE, ["a"], b"i")
+        self._require_commit(member, "a new static member")
+        coordinator = world.consensus.image.groups.partition_of(SERVICE).coordinator
+        world.kill(world.brokers[coordinator], power=False, back_in=1000.0)
+        joiner = self.start(SERVICE, ["a"], None)
+        self._require_commit(member, "a member whose coordinator died", lambda: joiner.member.state is State.MEMBER)
+
+        def balanced() -> bool:
+            counts = [len(c.member.owned - c.member.releasing) for c in (member, joiner)]
+            return sum(counts) == len(world.keys("a")) and max(counts) - min(counts) <= 1
+
+        require(world.run_until(world.now + SERVICE_SECONDS, balanced), "service: the group is not rebalanced")
+        if not member.member.owned:
+            return
+        member.dead = True
+        restarted = self.start(SERVICE, ["a"], b"i")
+        self._require_commit(restarted, "a restarted static member")
+        require(restarted.member.owned == member.member.owned, "service: a static member lost its partitions")
+        world.counts["static restart"] += 1
+
+    def _require_commit(self, consumer: Consumer, who: str, joined: Callable[[], bool] = lambda: True) -> None:
+        world, since = self.world, len(self.world.consensus.committed)
+        consumer.slow = 0.1
+
+        def works() -> bool:
+            offsets = (world.consensus.image.groups.group(SERVICE) or GroupState()).offsets
+            entries = [e for e in offsets.values() if e.index > since]
+            return joined() and any(e.member.rpartition(b"c")[2].startswith(b"%d-" % consumer.name) for e in entries)
+
+        require(world.run_until(world.now + SERVICE_SECONDS, works), "service: no join or commit in time for", who)
+
     why = ""
 
     def applied(self) -> bool:
@@ -277,13 +336,13 @@ class Faults:
 _FAULTS = (
     "broker dies", "broker stands still", "broker is cut off", "consumer starts", "consumer dies",
     "consumer stands still", "consumer is cut off", "consumer stalls", "consumer leaves", "consumer subscribes",
-    "offsets are reset",
+    "offsets are reset", "static member restarts",
     "group is deleted", "member is fenced", "assignor changes", "topic grows", "topic is made again",
 )  # fmt: skip
 _PROFILES = {
     "shuffled": ("consumer starts", "consumer leaves", "consumer subscribes", "assignor changes", "topic grows"),
     "failing over": (
         "broker dies", "broker stands still", "broker is cut off", "consumer starts", "consumer stands still",
-        "assignor changes", "consumer dies", "consumer is cut off",
+        "assignor changes", "consumer dies", "consumer is cut off", "static member restarts",
     ),
 }  # fmt: skip

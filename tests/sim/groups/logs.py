@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from flyq.groups.offset_records import decode_offset_record
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
 from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
@@ -10,6 +12,14 @@ from flyq.records.header import check_batch, parse_header
 from flyq.records.reader import decode_records
 
 Key = tuple[bytes, int, int]
+
+# The oracle reads every log again and again, and all brokers hold the same batches.
+_offset_record = lru_cache(20_000)(decode_offset_record)
+
+
+@lru_cache(20_000)
+def _decoded(epoch: int, data: bytes) -> list[tuple[int, tuple[int, bytes | None, bytes | None]]]:
+    return [(r.offset, (epoch, r.key, r.value)) for r in decode_records(data, check_batch(data, 0, len(data)))]
 
 
 class OffsetsLog:
@@ -56,17 +66,13 @@ class OffsetsLog:
 
     def records(self) -> dict[int, tuple[int, bytes | None, bytes | None]]:
         """Log offset -> (leader epoch, key, value)."""
-        return {
-            record.offset: (epoch, record.key, record.value)
-            for _, _, epoch, data in self.batches
-            for record in decode_records(data, check_batch(data, 0, len(data)))
-        }
+        return {offset: record for _, _, epoch, data in self.batches for offset, record in _decoded(epoch, data)}
 
     def fold(self) -> dict[Key, OffsetEntry]:
         """The latest of each key."""
         latest: dict[Key, OffsetEntry] = {}
         for offset, (_, key, value) in self.records().items():
-            found = decode_offset_record(key, value, offset)
+            found = _offset_record(key, value, offset)
             name = (found.group, found.topic_id, found.partition)
             if found.entry is None:
                 latest.pop(name, None)

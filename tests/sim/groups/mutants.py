@@ -136,6 +136,7 @@ def o3_the_session_counts_from_the_answer() -> Patches:
 def o3_the_session_is_not_looked_at() -> Patches:
     """O3: records are handed out until somebody says that it is over."""
     yield GroupMember, "holds_session", lambda self, now: bool(self.owned)
+    yield GroupMember, "holds_lease", lambda self, now: bool(self.owned)
     yield GroupMember, "tick", _without_session(GroupMember.tick)
 
 
@@ -434,6 +435,24 @@ def o7_join_does_not_wait() -> Patches:
 def o7_sessions_never_expire() -> Patches:
     """O7: silent members stay."""
     yield ClassicGroup, "_deadline", lambda self, member: float("inf")
+
+
+@mutant
+def o4_static_member_ignores_its_lease() -> Patches:
+    """O4: a static member delivers records until its session expires."""
+    yield GroupMember, "holds_lease", GroupMember.holds_session
+
+
+@mutant
+def o4_takeover_does_not_wait_for_the_lease() -> Patches:
+    """O4: a process takes over an instance id at once."""
+    yield coordinator_module, "STATIC_LEASE_SECONDS", 0.0
+
+
+@mutant
+def o4_takeover_waits_for_the_session() -> Patches:
+    """O4: a restarted static member waits until its predecessor's session has expired."""
+    yield GroupCoordinator, "_release_instance", lambda self, request, moment: None
 
 
 @mutant

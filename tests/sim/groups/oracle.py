@@ -224,7 +224,7 @@ class Oracle:
         for other in self.world.consumers:
             if other is not consumer and not other.dead and other.group == consumer.group:
                 stays = other.member.state is State.MEMBER  # who leaves has said that it is done
-                owns = stays and key in other.member.owned and other.member.holds_session(self.world.now)
+                owns = stays and key in other.member.owned and other.member.holds_lease(self.world.now)
                 require(
                     not owns, f"two owners ({what}):", key, consumer.member.member_id, "and", other.member.member_id
                 )

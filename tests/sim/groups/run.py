@@ -33,6 +33,7 @@ def run_seed(seed: int, steps: int = STEPS, kafka: bool = False) -> World:
             faults.begin()
             world.run(steps)
             faults.heal()
+        faults.check_service()  # with the real default session
     except Exception as error:
         story = "\n".join(list(world.log)[-120:])
         raise AssertionError(

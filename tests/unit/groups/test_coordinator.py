@@ -46,7 +46,7 @@ from flyq.model.errors import (
     UnreleasedInstance,
     error_from_code,
 )
-from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
+from flyq.model.messages.group import STATIC_LEASE_SECONDS, STATIC_PREFIX, GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.protocol.codec import decode_message, encode_message
 
 G = b"g"
@@ -506,3 +506,28 @@ def test_a_member_that_comes_and_vanishes_a_thousand_times() -> None:
     assert {e.error for e in errors if e is not None} == {BrokerBusy.code}
     assert sum(e is None for e in errors) == 1000
     assert bench.joined(b"m", group=b"other").error == 0
+
+
+def test_a_silent_static_member_is_replaced_after_its_lease() -> None:
+    bench = Bench()
+    old = STATIC_PREFIX + b"1"
+    bench.joined(old, instance=b"i")
+    bench.joined(b"other")
+    bench.apply(SetGroup(1, G, {"max.members": "2"}))
+    bench.well(old, 0, 1)
+    bench.settle()
+    bench.well(old, 0, 1)
+    had, epoch = bench.has(old), bench.state(old).epoch
+    bench.settle(STATIC_LEASE_SECONDS - 1)
+    assert bench.joined(b"new", instance=b"i").error == UnreleasedInstance.code
+    bench.settle(1)
+    assert {number for _, number in bench.joined(b"new", instance=b"i").assigned} == had != set()
+    assert bench.error(old, epoch) is UnknownMember
+
+
+def test_a_static_member_without_a_lease_keeps_its_whole_session() -> None:
+    """Released clients deliver records until their session expires."""
+    bench = Bench()
+    bench.joined(b"old", instance=b"i")
+    bench.settle(40)
+    assert bench.joined(b"new", instance=b"i").error == UnreleasedInstance.code

@@ -207,3 +207,15 @@ def test_subscriptions_travel_with_every_heartbeat() -> None:
     bench.answer(bench.sent(), 6, A)
     bench.member.subscribe(["u", "t", "u"], bench.now)
     assert bench.sent().topics == ["t", "u"]
+
+
+def test_a_static_member_pauses_without_its_lease_and_keeps_its_partitions() -> None:
+    bench = joined(A, instance=b"i")
+    assert bench.member.may_hand_out(A, bench.now + 5.9)
+    late = bench.sent()
+    bench.tick(7)
+    assert not bench.member.may_hand_out(A, bench.now)
+    assert bench.answer(late, 7, A, B) == []
+    assert not bench.member.may_hand_out(A, bench.now)
+    assert bench.answer(bench.sent(), 7, A, B) == [Adopted((B,), 7)]
+    assert bench.member.may_hand_out(A, bench.now)
