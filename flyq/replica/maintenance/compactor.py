@@ -242,9 +242,12 @@ class Compactor:
 
     async def _trim(self, partition: Partition) -> None:
         """S7: free the deleted part of the oldest segment. It runs here because it writes the same files as a pass."""
-        log = partition.log
-        prepared = await self._context.run_freeing(partial(log.prepare_trim, self._pace(log)), self._run)
+        context, log = self._context, partition.log
+        job = partial(log.prepare_trim, self._pace(log))
+        # Releasing the reserve stops all appends, which a disk that only lacks room for the rewrite does not justify.
+        prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
+            self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
             raise Abandoned
 
     async def _view(self, partition: Partition, now_ms: int) -> CompactionView:

@@ -62,6 +62,8 @@ class Prepared(msgspec.Struct, eq=False):
     generation: int
     horizon: int
     swapped: bool | None = None
+    trimmed_to: int = 0
+    """The log start offset below which a trim has emptied the batches (S7)."""
 
 
 class PassReport(msgspec.Struct):
@@ -181,7 +183,9 @@ class CompactionPass:
                 data = batch if keep else emptied_batch(header)
                 writer.add(Written(header.base_offset, header.next_offset, header.max_timestamp, data, keep))
             fresh = writer.finish()
-        return None if fresh is None else Prepared((segment,), fresh, source.generation, 0)
+        if fresh is None:
+            return None
+        return Prepared((segment,), fresh, source.generation, 0, trimmed_to=source.log_start)
 
     @contextlib.contextmanager
     def _writing(self, writer: SwapWriter, first: Segment) -> Iterator[None]:

@@ -143,7 +143,8 @@ class Log:
         self._fs = fs
         self._clock = clock
         self._cache = cache
-        self._trimmed_to = 0
+        self._trimmed_to = self._trim_declined_at = 0
+        """The log start offsets at the last trim, and when a trim was last found not to be worthwhile."""
         self._snapshots_from = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
@@ -986,7 +987,7 @@ class Log:
         with self._lock:
             self._status.check_usable()
             oldest = self._segments.all[0]
-            if oldest.base_offset != limits.base_offset:
+            if (oldest.base_offset, oldest.size) != (limits.base_offset, limits.size):
                 return 0
             try:
                 places = [oldest.locate_position(limits.position)]
@@ -998,17 +999,18 @@ class Log:
 
     @property
     def may_trim(self) -> bool:
-        """Whether the log start has moved within a sealed segment since `prepare_trim` last looked."""
+        """Whether the log start has moved within a sealed segment since a trim was last done or declined."""
         oldest, start = self._segments.all[0], self._range.start
         return (
             oldest is not self._segments.active
-            and max(oldest.base_offset, self._trimmed_to) < start < oldest.next_offset <= self._high_watermark
+            and max(oldest.base_offset, self._trimmed_to, self._trim_declined_at) < start
+            and start < oldest.next_offset <= self._high_watermark
             and oldest.size >= WORTH_FREEING_BYTES
         )
 
     def prepare_trim(self, pace: Callable[[int], None]) -> Prepared | None:
-        """Worker: write a replacement for the oldest segment, for `swap`, if at least half of it lies below the log
-        start (S7). Raises as a compaction pass."""
+        """Worker: write a replacement for the oldest segment, for `swap`, if at least half of it was deleted since
+        its last trim (S7). Raises as a compaction pass."""
         self._settle_last_swap()
         with self._lock:
             if not self.may_trim:
@@ -1016,11 +1018,16 @@ class Log:
             oldest = self._segments.all[0]
             source = self._pass_source((oldest,), self._state, 0, frozenset(), RAFT_DISK_MARGIN)
             try:
-                kept = oldest.size - oldest.locate(source.log_start).position
+                emptied = oldest.locate(max(self._trimmed_to, oldest.base_offset)).position
+                deleted = oldest.locate(source.log_start).position - emptied
             except OSError as error:
                 self._status.fail(error, "reading an index")
-        prepared = CompactionPass(source, 0, bytes(SALT_SIZE), pace).trim(kept) if 2 * kept <= oldest.size else None
-        self._trimmed_to = source.log_start
+        if 2 * deleted < oldest.size:
+            self._trim_declined_at = source.log_start
+            return None
+        prepared = CompactionPass(source, 0, bytes(SALT_SIZE), pace).trim(oldest.size - deleted)
+        if prepared is None:  # trimmed before the log was opened
+            self._trimmed_to = source.log_start
         return prepared
 
     # -- Compaction (S8) ------------------------------------------------------------------------------------------
@@ -1152,6 +1159,7 @@ class Log:
             except OSError as error:
                 self._status.fail(error, "swapping in a compacted segment", fatal=True)
             prepared.swapped = True
+            self._trimmed_to = max(self._trimmed_to, prepared.trimmed_to)
             return True
 
     def _place_of(self, prepared: Prepared) -> int:

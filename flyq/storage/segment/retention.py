@@ -127,9 +127,11 @@ class ExpiredSegments(NamedTuple):
 
 
 class RetentionLimits(NamedTuple):
-    """In the segment at `base_offset`, bytes before `position` and records before `timestamp` may be deleted."""
+    """In the segment at `base_offset`, bytes before `position` and records before `timestamp` may be deleted. A
+    rewrite moves the positions, so this holds only while the segment has `size` bytes."""
 
     base_offset: int
+    size: int
     position: int
     timestamp: int | None
 
@@ -147,7 +149,7 @@ def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> R
         timestamp = now_ms - config.retention_ms
     if size < WORTH_FREEING_BYTES or (not position and timestamp is None):
         return None
-    return RetentionLimits(oldest[0].base_offset, position, timestamp)
+    return RetentionLimits(oldest[0].base_offset, size, position, timestamp)
 
 
 def segments_to_delete(log: RetainedLog, now_ms: int) -> ExpiredSegments:

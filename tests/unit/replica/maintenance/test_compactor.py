@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flyq.host.filesystem import DiskUsage
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint, CreateTopic, DeleteTopic, RegisterBroker
 from flyq.metadata.controller.controller import handle
@@ -17,14 +18,17 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.replay import replay
 from flyq.model.errors import StorageFull
 from flyq.model.ids import PartitionId
+from flyq.model.limits import MIB
 from flyq.records.builder import encode_batch
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
 from flyq.replica.core.outputs import WriteOutcome
+from flyq.replica.core.push import Pusher
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
 from flyq.storage.compaction import cleaner
+from flyq.storage.datadir.disk_reserve import BALLAST_FILE, DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
@@ -355,3 +359,64 @@ async def test_what_is_used_up_of_the_bandwidth_is_told(broker: Broker) -> None:
         [outlook] = await manager.compactor.outlooks([partition])
         assert not isinstance(outlook, Exception)
         assert outlook.may_run
+
+
+@pytest.mark.parametrize("on_demand", [False, True], ids=["scheduled", "on demand"])
+async def test_tombstones_stay_while_a_follower_catches_up(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch, on_demand: bool
+) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t", delete_retention_ms="1000")
+
+        async def compact() -> None:
+            if on_demand:
+                manager.compactor.run(partition)
+                await manager.compactor.idle()
+            else:
+                await broker.round()
+
+        await append(partition, b"deleted", None)
+        await fill(partition, 60)
+        await compact()
+        broker.clock.advance(2.0)
+        with monkeypatch.context() as patch:
+            patch.setattr(Pusher, "is_catching_up", lambda self, now: True)
+            await compact()
+            assert manager.compactor.passes == 1, "a tombstone that must stay is no reason for a pass"
+            await fill(partition, 60)
+            await compact()
+            assert manager.compactor.passes == 2
+            assert held(partition)[b"deleted"] == [0] and partition.log.tombstone_horizon == 0
+        await compact()
+        assert b"deleted" not in held(partition) and partition.log.tombstone_horizon == 1
+
+
+async def mostly_deleted(broker: Broker) -> Partition:
+    """A sealed segment of 2 MiB, of which the last quarter is still readable."""
+    partition = await broker.create("t", cleanup_policy="delete", segment_bytes=str(2 * MIB + 8192), retention_ms="-1")
+    for _ in range(17):
+        await append(partition, b"k", bytes(MIB // 8))
+    await partition.delete_records(12)
+    return partition
+
+
+async def test_housekeeping_trims_a_segment_that_is_mostly_deleted(broker: Broker) -> None:
+    async with broker.running():
+        partition = await mostly_deleted(broker)
+        await broker.round()
+        assert partition.log.size_bytes < MIB and held(partition) == {b"k": [12, 13, 14, 15, 16]}
+
+
+@pytest.mark.parametrize("full", [False, True])
+async def test_a_trim_releases_the_reserve_only_on_a_full_disk(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch, full: bool
+) -> None:
+    async with broker.running() as manager:
+        await mostly_deleted(broker)
+        room = manager.context.room = DiskReserve(broker.fs, str(broker.folder), 2 * MIB)
+        room.look()
+        room.full = full
+        monkeypatch.setattr(broker.fs, "disk_usage", lambda path: DiskUsage(100 * MIB, MIB))
+        await broker.round()
+        assert room.full == full
+        assert (broker.folder / BALLAST_FILE).exists() != full

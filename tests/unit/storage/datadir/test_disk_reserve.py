@@ -133,3 +133,46 @@ def test_a_ballast_larger_than_is_wanted_today_stays() -> None:
     room = DiskReserve(fs, "/d", MIB)
     room.look()
     assert fs.file_size(BALLAST) == 2 * MIB and not room.full
+
+
+def admitted_until_full(fs: SimFileSystem, room: DiskReserve, size: int) -> int:
+    file, appends = fs.open_append("/d/data"), 0
+    while room.admit(size):
+        file.append([bytes(size)])
+        appends += 1
+    file.close()
+    return appends
+
+
+@pytest.mark.parametrize("size", [10_000, MIB - 1, 3 * MIB])
+def test_records_are_admitted_until_only_the_reserve_is_free(size: int) -> None:
+    fs = folder(12 * MIB)
+    room = DiskReserve(fs, "/d", 2 * MIB)
+    room.look()
+    assert admitted_until_full(fs, room, size) == 8 * MIB // size
+    assert room.full and not room.admit(1) and fs.exists(BALLAST)
+
+
+def test_admitting_rarely_reads_the_free_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    fs, reads = folder(50 * MIB), []
+    disk_usage = fs.disk_usage
+    monkeypatch.setattr(fs, "disk_usage", lambda path: reads.append(path) or disk_usage(path))
+    room = DiskReserve(fs, "/d", 2 * MIB)
+    assert all(room.admit(1000) for _ in range(1000))
+    assert len(reads) == 1
+
+
+def test_records_are_admitted_again_when_twice_the_reserve_is_free() -> None:
+    fs = folder(12 * MIB)
+    room = DiskReserve(fs, "/d", 2 * MIB)
+    room.look()
+    admitted_until_full(fs, room, MIB)
+    for free, admits in ((4 * MIB - 1, False), (4 * MIB, True)):
+        fs.limit_space(free)
+        room.look()
+        assert room.admit(1) == admits
+
+
+def test_without_a_reserve_or_a_known_free_space_the_append_decides() -> None:
+    assert DiskReserve(folder(10), "/d", 0).admit(MIB)
+    assert DiskReserve(folder(10), "/missing", 2 * MIB).admit(MIB)

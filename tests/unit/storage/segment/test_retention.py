@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,9 +11,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.errors import InvalidConfig
+from flyq.model.limits import MIB
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
-from flyq.storage.segment.retention import MAX_SEGMENTS_PER_STEP, RETENTION_STRATEGIES, deletable, segments_to_delete
+from flyq.storage.segment.retention import (
+    MAX_SEGMENTS_PER_STEP,
+    RETENTION_STRATEGIES,
+    RetentionLimits,
+    deletable,
+    limits_within_segment,
+    roll_for_space,
+    segment_limit,
+    segments_to_delete,
+)
 
 NOW = 1_000_000
 
@@ -132,3 +143,67 @@ def test_the_choice_is_the_longest_run_of_segments_that_may_go(
     count = chosen(segments, retention_ms=retention_ms, retention_bytes=retention_bytes, high_watermark=high_watermark)
     assert count == expected
     assert count <= len(deletable(segments, high_watermark))
+
+
+@pytest.mark.parametrize(
+    ("fields", "limit"),
+    [
+        ({}, 100 * MIB),
+        ({"retention_bytes": 40 * MIB}, 10 * MIB),
+        ({"retention_bytes": 1000 * MIB}, 100 * MIB),
+        ({"retention_bytes": 0}, MIB),
+        ({"retention_bytes": 0, "segment_bytes": 4096}, 4096),
+        ({"retention_bytes": 40 * MIB, "cleanup_policy": "compact"}, 100 * MIB),
+        ({"retention_bytes": 40 * MIB, "retention_strategy": "none"}, 100 * MIB),
+    ],
+)
+def test_a_segment_holds_a_quarter_of_retention_bytes(fields: dict[str, Any], limit: int) -> None:
+    assert segment_limit(TopicConfig(**{"segment_bytes": 100 * MIB} | fields)) == limit
+
+
+@pytest.mark.parametrize(
+    ("size", "log_start", "disk_low", "rolls"),
+    [
+        (MIB, 200, False, True),
+        (MIB, 199, False, False),
+        (MIB, 151, True, True),
+        (MIB, 150, True, False),
+        (MIB, 0, True, False),
+        (MIB - 1, 200, True, False),
+    ],
+)
+def test_the_active_segment_is_rolled_to_free_deleted_records(
+    size: int, log_start: int, disk_low: bool, rolls: bool
+) -> None:
+    assert roll_for_space(SegmentInfo(100, 200, size, NOW, sealed=False), log_start, disk_low=disk_low) == rolls
+
+
+def within(segments: Sequence[SegmentInfo], high_watermark: int = 10**9, low: bool = True, **fields: Any) -> Any:
+    config = TopicConfig(**{"retention_ms": FOREVER} | fields)
+    log: Any = SimpleNamespace(config=config, segments=segments, high_watermark=high_watermark)
+    return limits_within_segment(log, NOW, disk_low=low)
+
+
+@given(st.integers(MIB, 64 * MIB), st.integers(2, 4), st.integers(0, 300 * MIB))
+def test_within_a_segment_retention_bytes_always_remain(size: int, count: int, promised: int) -> None:
+    limits = within(log_of(*[0] * count, size=size), retention_bytes=promised)
+    if limits is None:
+        assert count * size <= promised or size <= max(promised // 2, 2 * MIB)
+    else:
+        assert count * size - limits.position == promised and limits.timestamp is None
+
+
+def test_retention_ms_applies_within_a_segment_only_on_a_low_disk() -> None:
+    segments = log_of(0, 0, size=MIB)
+    assert within(segments, retention_ms=500) == RetentionLimits(0, MIB, 0, NOW - 500)
+    assert within(segments, retention_ms=500, low=False) is None
+    assert within(segments) is None
+
+
+def test_nothing_goes_from_within_a_segment_that_retention_may_not_delete() -> None:
+    segments, limits = log_of(0, 0, size=8 * MIB), {"retention_ms": 0, "retention_bytes": 0}
+    assert within(segments, **limits) is not None
+    assert within(segments, high_watermark=9, **limits) is None
+    assert within(log_of(0, size=8 * MIB), **limits) is None
+    assert within(segments, cleanup_policy="compact", **limits) is None
+    assert within(segments, retention_strategy="none", **limits) is None

@@ -1,0 +1,233 @@
+"""S7: retention within the oldest segment, and the rewrite that frees its deleted part."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from flyq.model.errors import StorageFull
+from flyq.model.limits import KIB, MIB
+from flyq.model.topic_config import TopicConfig
+from flyq.records.builder import encode_batch
+from flyq.records.message import StoredRecord
+from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log import log as log_module
+from flyq.storage.log.log import Log
+from flyq.storage.producers.snapshot import SNAPSHOT_SUFFIX
+from flyq.storage.segment.retention import limits_within_segment
+from flyq.storage.tools.verify import verify
+from tests.support.clock import ManualClock
+from tests.support.kafka_batches import kafka_batch
+from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
+from tests.unit.storage.log_helpers import IDENTITY, NOW, everything, put
+
+FOLDER = "/data/orders-0"
+CONFIG = TopicConfig(retention_ms=-1)
+
+
+def made(number, size, kafka=False, timestamp=NOW):
+    """Two records of one of three producers."""
+    values, producer_id, sequence = [b"%d" % number + bytes(size // 2)] * 2, number % 3, number // 3 * 2
+    if not kafka:
+        return encode_batch([timestamp] * 2, None, values, producer=(producer_id, 0, sequence))
+    records = [StoredRecord(at, timestamp, None, value, ()) for at, value in enumerate(values)]
+    return bytearray(kafka_batch(records, producer_id=producer_id, producer_epoch=0, base_sequence=sequence))
+
+
+def sealed(batches, seed=1):
+    """A log whose one sealed segment holds `batches`."""
+    fs = SimFileSystem(seed)
+    fs.make_dirs("/data")
+    log = Log.create(fs, FOLDER, IDENTITY, CONFIG, ManualClock(NOW))
+    log.begin_epoch(1)
+    put(log, *batches)
+    log.roll()
+    log.high_watermark = log.log_end_offset
+    return fs, log
+
+
+def forty(size=32 * KIB, kafka=False, seed=1):
+    return sealed([made(number, size, kafka) for number in range(40)], seed)
+
+
+def opened(fs):
+    return Log.open(fs, FOLDER, IDENTITY, CONFIG, ManualClock(NOW), recovery=RecoveryPoint())
+
+
+def prepare(log):
+    return log.prepare_trim(lambda size: None)
+
+
+def trim(log):
+    prepared = prepare(log)
+    return prepared is not None and log.swap(prepared)
+
+
+def contents(log):
+    start = log.log_start_offset
+    producers_at_start = [row[:2] + row[3:] for row in log.producer_rows(start - start % 2)]
+    return start, log.log_end_offset, everything(log), log.producers.facts(), producers_at_start
+
+
+def swap_files(fs):
+    return [name for name in fs.list_dir(FOLDER) if name.endswith(".swap")]
+
+
+@pytest.mark.parametrize("kafka", [False, True], ids=["native", "kafka"])
+@pytest.mark.parametrize("start", [60, 61, 79], ids=["between batches", "within a batch", "last record"])
+def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
+    fs, log = forty(kafka=kafka)
+    log.advance_log_start(start)
+    before, free = contents(log), fs.disk_usage("/data").free
+    assert [offset for offset, _ in before[2]] == list(range(start, 80))
+    assert log.may_trim and trim(log)
+    assert fs.disk_usage("/data").free - free > (start // 2 - 1) * 32 * KIB
+    assert contents(log) == before and not log.may_trim
+    log.close(True)
+    assert list(verify(fs, FOLDER, deep=True)) == []
+    assert contents(opened(fs)) == before
+
+
+def test_producer_state_is_rebuilt_from_emptied_batches():
+    fs, log = forty()
+    log.advance_log_start(79)
+    facts = log.producers.facts()
+    assert trim(log) and len(facts) == 3
+    log.close(True)
+    snapshots = [name for name in fs.list_dir(FOLDER) if name.endswith(SNAPSHOT_SUFFIX)]
+    assert snapshots
+    for name in snapshots:
+        fs.unlink(f"{FOLDER}/{name}")
+    assert opened(fs).producers.facts() == facts
+
+
+def test_less_than_half_is_not_worth_a_rewrite():
+    fs, log = forty()
+    assert not log.may_trim
+    log.advance_log_start(36)
+    operations = fs.operations
+    assert not trim(log) and fs.operations == operations
+    assert not log.may_trim, "it is not looked at again until the log start moves"
+    log.advance_log_start(44)
+    assert trim(log)
+
+
+def test_small_active_and_uncommitted_segments_are_not_trimmed():
+    _, small = forty(KIB)
+    small.advance_log_start(70)
+    _, active = sealed([made(0, 10)])
+    active.delete_segments(1)
+    put(active, *(made(number, 32 * KIB) for number in range(1, 40)))
+    active.high_watermark = 80
+    active.advance_log_start(70)
+    assert not small.may_trim and not active.may_trim
+    put(active, made(40, 10))
+    active.roll()
+    assert not active.may_trim
+    active.high_watermark = 82
+    assert active.may_trim
+
+
+def test_the_headers_of_emptied_batches_do_not_cause_another_rewrite(monkeypatch):
+    _, log = sealed([made(number, 20) for number in range(1000)])
+    monkeypatch.setattr(log_module, "WORTH_FREEING_BYTES", KIB)
+    log.advance_log_start(1600)
+    assert trim(log)
+    log.advance_log_start(1620)
+    assert log.may_trim
+    assert prepare(log) is None
+
+
+def test_without_room_for_the_rest_nothing_changes():
+    fs, log = forty()
+    log.advance_log_start(60)
+    before = contents(log)
+    fs.limit_space(MIB + 100 * KIB)
+    with pytest.raises(StorageFull):
+        prepare(log)
+    assert contents(log) == before and not swap_files(fs)
+    fs.limit_space(None)
+    assert trim(log)
+
+
+def test_a_swap_that_finds_the_disk_full_is_tried_again():
+    fs, log = forty()
+    log.advance_log_start(60)
+    prepared = prepare(log)
+    fs.limit_space(0)
+    with pytest.raises(StorageFull):
+        log.swap(prepared)
+    fs.limit_space(None)
+    assert log.may_trim and trim(log)
+
+
+def test_a_segment_that_was_deleted_meanwhile_does_not_return():
+    fs, log = forty()
+    log.advance_log_start(60)
+    prepared = prepare(log)
+    log.delete_segments(1)
+    assert not log.swap(prepared)
+    assert everything(log) == [] and not swap_files(fs)
+
+
+@pytest.mark.parametrize("power", [False, True], ids=["kill", "power failure"])
+def test_a_crash_at_any_file_operation_loses_nothing(power):
+    for operation in count(1):
+        fs, log = forty(seed=operation)
+        log.advance_log_start(61)
+        before = contents(log)
+        fs.crash_at(operation)
+        try:
+            assert trim(log)
+            break
+        except SimulatedCrash:
+            fs.crash() if power else fs.kill()
+        log = opened(fs)
+        assert contents(log) == before and not swap_files(fs), operation
+        log.high_watermark = 80
+        trim(log)
+        assert contents(log) == before and log.size_bytes < MIB / 2, operation
+        log.close(True)
+        assert list(verify(fs, FOLDER, deep=True)) == [], operation
+    assert operation > 10
+
+
+def retained_from(log, *, disk_low=False, **settings):
+    log.apply_config(TopicConfig(**{"retention_ms": -1} | settings))
+    limits = limits_within_segment(log, NOW, disk_low=disk_low)
+    return 0 if limits is None else log.locate_retained(limits)
+
+
+def test_retention_bytes_keeps_what_it_promises_and_at_most_one_batch_more():
+    _, log = forty(128 * KIB)
+    for promised in (4 * MIB, 3 * MIB + 1, 2 * MIB, MIB, 200 * KIB):
+        log.advance_log_start(retained_from(log, retention_bytes=promised))
+        kept = sum(len(piece) for piece in log.stream_from_offset(log.log_start_offset))
+        assert promised <= kept < promised + 129 * KIB
+        trim(log)
+        if log.segments[0].size <= 2 * MIB:
+            break
+    assert promised <= 2 * MIB
+
+
+def test_limits_from_before_a_trim_delete_nothing():
+    """A swap can come between the choice on the event loop and the lookup in a worker."""
+    _, log = forty(128 * KIB)
+    log.advance_log_start(retained_from(log, retention_bytes=2 * MIB))
+    limits = limits_within_segment(log, NOW, disk_low=False)
+    assert trim(log)
+    assert log.locate_retained(limits) <= log.log_start_offset
+
+
+@pytest.mark.parametrize("young", [0, 7, 30])
+def test_on_a_low_disk_retention_ms_deletes_up_to_the_first_unexpired_record(young):
+    times = [NOW - 1000 if number == young else NOW - 1001 for number in range(40)]
+    _, log = sealed([made(number, 32 * KIB, timestamp=time) for number, time in enumerate(times)])
+    assert retained_from(log, retention_ms=1000) == 0
+    assert 0 <= retained_from(log, retention_ms=1000, disk_low=True) <= 2 * young
+
+
+def test_on_a_low_disk_expired_records_go_from_a_segment_that_stays():
+    _, log = sealed([made(number, 32 * KIB, timestamp=NOW - 40 + number) for number in range(40)])
+    assert retained_from(log, retention_ms=10, disk_low=True) == 60
