@@ -327,3 +327,13 @@ def test_timeout_now_from_the_leader_starts_a_flagged_election_at_once() -> None
     bench.receive(1, TimeoutNow(1))
     bench.write()
     assert [(r.term, r.pre, r.transfer) for r in bench.take(VoteRequest)] == [(2, False, True)] * 2
+
+
+def test_a_follower_that_cannot_respond_gets_each_entry_once() -> None:
+    """Its disk hangs while it stores the new term, but it must go on applying metadata."""
+    bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
+    bench.lead()
+    bench.wait(350)
+    bench.take(Append, 1)
+    bench.wait(300)
+    assert [len(m.entries) for m in bench.take(Append, 1)] == [1, 0, 0]
