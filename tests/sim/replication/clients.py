@@ -12,6 +12,7 @@ from flyq.model.errors import (
     FlyqError,
     NotReady,
     OffsetOutOfRange,
+    StorageFull,
 )
 from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
@@ -39,6 +40,8 @@ class Clients:
         self.world = world
         self.number = 0
         self.positions: dict[PartitionId, int] = {}
+        self.deleted: set[PartitionId] = set()
+        """Partitions for which a DeleteRecords request has succeeded."""
         self.producers = Producers(world)
 
     def produce_idempotent(self) -> None:
@@ -99,6 +102,8 @@ class Clients:
                 known = self.producers.epochs.get(request.partition, -1)
                 if request.producer[0] >= 0 and node.engine.leader(request.partition).leader_epoch < known:
                     raise NotReady  # C1: a client never uses a leader of a lower epoch than it has seen
+                if node.disk is not None and not node.disk.admit_produce(request.partition, len(batch)):
+                    raise StorageFull
                 node.engine.produce(request.partition, request, memoryview(batch), batches, request.acks, node.now())
                 self.world.count("produce")
             except FlyqError as error:
@@ -116,7 +121,9 @@ class Clients:
         if isinstance(request, StartRequest):
             if answer.error is None:
                 self.world.count("deleted")
+                self.deleted.add(request.partition)
                 assert answer.base_offset >= request.before, "L10: DeleteRecords is answered before the start has moved"
+                self._check_deleted(node, request)
             return
         if request.producer[0] >= 0:
             self.producers.answered(node, request, answer)
@@ -131,6 +138,19 @@ class Clients:
             self.world.oracle.acknowledged(node, request.partition, *args)
         else:
             self.world.count("acked 1")
+
+    def _check_deleted(self, node: Node, request: StartRequest) -> None:
+        """L10: no replica that this leader knows to be electable still has the deleted records."""
+        replica = node.engine.replicas.get(request.partition) if node.engine is not None else None
+        current = self.world.consensus.image.partition(request.partition)
+        if replica is None or replica.state != current:
+            return
+        for broker in (*current.isr, *current.elr):
+            other = self.world.nodes[broker]
+            kept = other.engine.replicas.get(request.partition) if other.engine is not None else None
+            if kept is not None and kept.damage is None:
+                start = kept.store.log.log_start_offset
+                assert start >= request.before, f"L10: {request} succeeded, but broker {broker} starts at {start}"
 
     def fetch(self) -> None:
         """A read at a random place, or where the last one ended."""

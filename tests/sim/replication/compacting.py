@@ -294,6 +294,8 @@ class CompactingFaults(Faults):
 
     def compact(self) -> None:
         """A broker begins a pass over one of its copies, and rolls a segment for the next."""
+        if self.world.quiet:
+            return
         self.world.after(self.compaction_gap * self.rng.expovariate(1.0), self.compact)
         node = self.any_node()
         if node is None or node.manager is None or node.engine is None or node.paused_until > self.world.now:

@@ -8,6 +8,7 @@ Prints, for each, the seed that caught it and what was violated. Exit code 1 if 
 from __future__ import annotations
 
 import argparse
+import logging
 import sys
 import time
 from collections.abc import Iterator
@@ -33,7 +34,7 @@ from flyq.replica.core.store import Store
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.manager import LogManager
-from tests.sim.replication import move_mutants, node, producer_mutants
+from tests.sim.replication import degraded_mutants, move_mutants, node, producer_mutants
 from tests.sim.replication.run import STEPS, run_seed
 from tests.sim.replication.switched import MUTANTS, Patches, mutant
 
@@ -516,10 +517,12 @@ def switched_off(name: str) -> Iterator[None]:
 
 def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[int, str] | None:
     """(seeds needed, what was violated), or None."""
+    degraded = MUTANTS[name].__module__ == degraded_mutants.__name__
+    modes = {"evict": "evict" in name, "moves": name.startswith("a"), "disks": degraded, "outage": degraded}
     with switched_off(name):
         for number in range(seeds):
             try:
-                run_seed(first + number, steps_each, raft=False, evict="evict" in name, moves=name.startswith("a"))
+                run_seed(first + number, steps_each, raft=False, **modes)
             except AssertionError as error:
                 return number + 1, str(error).partition("\n")[0]
     return None
@@ -532,6 +535,7 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=STEPS, help="steps a run")
     parser.add_argument("--only", default="", help="names that hold this")
     options = parser.parse_args()
+    logging.disable(logging.WARNING)  # full disks are expected
     missed = []
     names = [name for name in MUTANTS if options.only in name]
     for name in names:

@@ -23,6 +23,7 @@ from flyq.replica.core.lease import Lease
 from flyq.replica.core.outputs import Now, Step, Sync
 from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.disk_failure import mark_untrusted_replicas
+from flyq.replica.liveness.disk_state import DiskReporter
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import Sessions
 from flyq.replica.reconcile import reconcile
@@ -34,6 +35,7 @@ from flyq.storage.flush_policy import is_marked_unflushed
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
 from tests.sim.replication.consensus import CLUSTER
+from tests.sim.replication.disks import Disk
 from tests.support.sim_filesystem import SimFileSystem
 
 if TYPE_CHECKING:
@@ -80,6 +82,7 @@ class Node:
         self.engine: ReplicationEngine | None = None
         self.lease: Lease | None = None
         self.sessions: Sessions | None = None
+        self.disk: Disk | None = None
         self.registration: Registration | None = None
         self.queues: dict[PartitionId, deque[Callable[[], None]]] = {}
         self.offline: set[PartitionId] = set()
@@ -158,6 +161,9 @@ class Node:
         shared = ReplicationState(self.id, manager.life.incarnation, image, limits=LIMITS)
         assert self.lease is not None
         shared.lease = self.lease
+        if world.reports_disks:
+            self.disk = Disk(self, DATA)
+            shared.admit = self.disk.reserve.admit
         self.engine = self.engine_class(shared, self.now())
         self.state = UP
         wanted = self._wanted(image)
@@ -426,6 +432,9 @@ class Node:
         """For certain, now (RF10)."""
         return self.world.consensus.leader == self.id and self.world.in_majority(self.id)
 
+    def hand_over_controller(self, reporter: DiskReporter) -> None:
+        """B6. The ideal log needs no disk, so its leader stays."""
+
     def tick(self, life: int) -> None:
         world = self.world
         if life != self.life or self.state == DOWN:
@@ -446,6 +455,8 @@ class Node:
             self.engine.tick(self.now())
             self.flush_outputs()
             self._expire()
+            if self.disk is not None:
+                self.disk.tick()
             if self.clean_stop_at is not None and world.now >= self.clean_stop_at:
                 world.clean_stop(self)
 
@@ -483,7 +494,7 @@ class Node:
         """The process is gone."""
         self.state = DOWN
         self.life += 1
-        self.engine = self.sessions = self.registration = self.manager = None
+        self.engine = self.sessions = self.registration = self.manager = self.disk = None
         self.queues = {}
         self.moved_away = set()
         self.clean_stop_at = None

@@ -22,8 +22,10 @@ from flyq.raft.machine_types import (
     SnapshotTaken,
     Stalled,
     Tick,
+    TransferRequest,
 )
 from flyq.raft.messages import Append, Message
+from flyq.replica.liveness.disk_state import DiskReporter
 from tests.sim.replication.consensus import CLUSTER
 from tests.sim.replication.node import DOWN, STARTING, Node
 from tests.sim.replication.raft_consensus import FOLDER, US, Member
@@ -173,6 +175,14 @@ class RaftBroker(Node):
     def leads_raft(self) -> bool:
         machine = self.raft.machine
         return machine is not None and machine.has_lease(self.raft.clock(self.world.microseconds()))
+
+    def hand_over_controller(self, reporter: DiskReporter) -> None:
+        machine = self.raft.machine
+        if machine is not None and machine.role is Role.LEADER:
+            voters = [node for node, each in machine.progress.items() if not each.rejoin and machine.peers[node].life]
+            if (successor := reporter.successor(self.image, voters, self.world.now)) is not None:
+                self.world.counts["controller handover"] += 1
+                self.raft_event(TransferRequest(successor))
 
     # -- events -----------------------------------------------------------------------------------------------
 

@@ -6,6 +6,8 @@ Every third seed has the real Raft of each broker behind its metadata, the other
 compacted topics; in every fourth or so leaders hear acknowledgements that come late (`traps.py`). `--raft`, `--ideal`,
 `--compact` and `--late-acks` choose one for all. `--evict` limits each partition to two producers.
 Every second seed or so reassigns partitions; `--moves` and `--no-moves` choose for all.
+In every second seed or so brokers report full disks (`--disks`), and one in eight of all seeds ends with a broker that
+is dead or full for 30 s (`--outage`, which implies `--disks`). Both have a `--no-` form.
 Prints seeds, steps, steps a second and violations; a failing seed with its last events and the command that replays
 it. Exit code 1 if one failed.
 """
@@ -13,11 +15,14 @@ it. Exit code 1 if one failed.
 from __future__ import annotations
 
 import argparse
+import logging
 import random
 import sys
 
 from tests.sim.replication.compacting import CompactingFaults, CompactingWorld
+from tests.sim.replication.disks import DiskFaults
 from tests.sim.replication.faults import Faults
+from tests.sim.replication.liveness import Liveness
 from tests.sim.replication.moves import Moves
 from tests.sim.replication.node import Node
 from tests.sim.replication.raft_world import RaftFaults, RaftWorld
@@ -31,6 +36,7 @@ COMPACT_EVERY = 4
 """One in so many has compacted topics."""
 LATE_ACKS_EVERY = 4
 """In one of so many, drawn from the seed, the trap of that name is set again and again."""
+OUTAGE_EVERY = 8
 
 
 def run_seed(
@@ -42,10 +48,14 @@ def run_seed(
     late_acks: bool | None = None,
     evict: bool = False,
     moves: bool | None = False,
+    disks: bool | None = False,
+    outage: bool | None = False,
 ) -> World:
     """One run, healed at its end. Raises `AssertionError` that says how to replay it. `raft`: real Raft or an ideal
     log, None = by the seed; `compact`: compacted topics (over an ideal log), None = by the seed; `late_acks`: the trap,
-    None = by the seed; `evict`: a producer limit that causes evictions; `moves`: reassignments, None = by the seed."""
+    None = by the seed; `evict`: a producer limit that causes evictions; `moves`: reassignments, None = by the seed;
+    `disks`: disk reports, and logs emptied before healing, None = by the seed; `outage`: the check of I20, None = by
+    the seed."""
     shape = random.Random(seed)
     brokers = shape.choice((3, 3, 3, 3, 5, 5, 1))
     late_acks = shape.randrange(LATE_ACKS_EVERY) == 0 if late_acks is None else late_acks
@@ -62,18 +72,31 @@ def run_seed(
     moves = random.Random(f"moves {seed}").random() < 0.5 if moves is None else moves
     if moves:
         Moves(faults).schedule()
+    degraded = random.Random(f"degraded {seed}")
+    drawn_outage, drawn_disks = degraded.randrange(OUTAGE_EVERY) == 0, degraded.random() < 0.5
+    outage = drawn_outage and disks is not False if outage is None else outage
+    world.reports_disks = disks = outage or (drawn_disks if disks is None else disks)
+    if disks:
+        DiskFaults(faults).schedule()
+    liveness = Liveness(faults)
     try:
         with world.clients.producers.rules():
             faults.begin()
             world.run(steps)
+            if disks and degraded.random() < 0.5:
+                liveness.empty_logs()
             faults.heal()
+            liveness.check_idle()
+            if outage:
+                liveness.check_outage()
     except Exception as error:
         story = world.story(80)
         raise AssertionError(
             f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{story}\n"
             f"replay: python -m tests.sim.replication.run --first {seed} --seeds 1 --steps {steps} "
             f"{'--compact' if compact else '--raft' if raft else '--ideal'} --{'' if late_acks else 'no-'}late-acks"
-            f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves"
+            f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves "
+            f"--{'' if disks else 'no-'}disks --{'' if outage else 'no-'}outage"
         ) from error
     return world
 
@@ -88,8 +111,12 @@ def main() -> int:
     parser.add_argument("--late-acks", action=argparse.BooleanOptionalAction, help=trap)
     parser.add_argument("--evict", action="store_true", help="evict producers in every seed")
     parser.add_argument("--moves", action=argparse.BooleanOptionalAction, help="reassignments in every seed or in none")
+    parser.add_argument("--disks", action=argparse.BooleanOptionalAction, help="disk reports in every seed or in none")
+    parser.add_argument("--outage", action=argparse.BooleanOptionalAction, help="an outage in every seed or in none")
     options = parser.parse_args()
-    chosen = {name: getattr(options, name) for name in ("raft", "compact", "late_acks", "evict", "moves")}
+    logging.disable(logging.WARNING)  # full disks are expected
+    modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage")
+    chosen = {name: getattr(options, name) for name in modes}
     return run_seeds(options, lambda seed: run_seed(seed, options.steps, **chosen))
 
 

@@ -51,6 +51,12 @@ def test_every_rule_says_what_it_is() -> None:
     assert set(QUICK) <= set(MUTANTS)
 
 
+def test_every_mutant_has_its_targets() -> None:
+    for name, make in MUTANTS.items():
+        for target, attribute, _ in make():
+            assert isinstance(target, dict) or hasattr(target, attribute), f"{name} no longer applies"
+
+
 def test_evicting_producers_duplicates_nothing() -> None:
     assert sum(run_seed(seed, evict=True).counts["producer evicted"] for seed in range(8)) > 0
 

@@ -46,6 +46,10 @@ class World:
         self.log: deque[tuple[float, tuple[Any, ...]]] = deque(maxlen=TRACE)
         self.digest = 0
         self.healing = False
+        self.quiet = False
+        """Background work such as compaction has ended too."""
+        self.reports_disks = False
+        self.kept_down: set[int] = set()
         self.io = 0.001
         self.proposal_loss = 0.0
         self.proposal_copies = 0.0
@@ -179,6 +183,7 @@ class World:
             self.stopped(node, error)
         if busy:
             self.count("message")
+            self.counts["replication frame"] += 1
             self.oracle.after_frame(node, stale)
             self.checked(node)
 
@@ -261,7 +266,7 @@ class World:
 
     def begin(self, node: Node) -> None:
         """Start a broker that is down."""
-        if node.state == DOWN:
+        if node.state == DOWN and node.id not in self.kept_down:
             with self.attempt(node):
                 node.start()
             self.checked(node)
