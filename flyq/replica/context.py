@@ -76,9 +76,15 @@ class ReplicaContext:
         try:
             return await run(job)
         except StorageFull:
-            if self.room is None or not await self.run(self.room.make_room):
+            if self.room is None:
                 raise
-            return await run(job)
+            self.room.borrowers += 1
+            try:
+                if not await self.run(self.room.make_room):
+                    raise
+                return await run(job)
+            finally:
+                self.room.borrowers -= 1
 
     def call_soon(self, function: Callable[..., Any], *args: Any) -> None:
         """From any thread: call `function` on the loop; nothing happens when the loop is gone."""

@@ -197,6 +197,8 @@ class Partition:
         producer id; so may the future."""
         self._check_epoch(leader_epoch, restore)
         if not self._context.admit(len(data)):
+            if not self._context.disk_full:
+                raise StorageFull(f"the disk has no room for {len(data)} bytes; send smaller batches or free space")
             self._resign_for_full_disk()
             raise StorageFull(self._context.disk_full)
         driver, pending = self._driver, Pending()

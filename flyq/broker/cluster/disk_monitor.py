@@ -51,13 +51,14 @@ class DiskMonitor:
         self._task = asyncio.get_running_loop().create_task(self._run(replicas, incarnation), name="flyq-disk-monitor")
 
     async def stop(self) -> None:
-        """Stop watching, and wait for a running probe. Idempotent."""
+        """Stop watching, and wait briefly for a running probe. Idempotent."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         if self._probe_result is not None:
-            await asyncio.shield(self._probe_result)
-        self._thread.shutdown()
+            # Heartbeats and Raft stop after this, so waiting for a hung disk would keep the broker in its roles.
+            await asyncio.wait((self._probe_result,), timeout=SUSPECT_SECONDS)
+        self._thread.shutdown(wait=False)
 
     async def _run(self, replicas: Replicas, incarnation: int) -> None:
         while True:

@@ -29,6 +29,8 @@ class DiskReserve:
 
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
         self.full = self.low = False
+        self.borrowers = 0
+        """Running jobs that use the ballast's space, which `look` must leave free. Changed only on the event loop."""
         self._credit = 0
         """Bytes that may be appended before the free space is read again."""
         self._fs = fs
@@ -56,7 +58,9 @@ class DiskReserve:
             spare = usage.free - size - reserve
             self._credit = max(0, min(spare, reserve) // 2)
             if spare < 0:
-                self._set_full(True)
+                if usage.free < _resume_at(reserve):  # otherwise only this request is too large
+                    self._set_full(True)
+                return False
         return not self.full
 
     def look(self) -> DiskUsage:
@@ -66,13 +70,13 @@ class DiskReserve:
             usage = self._fs.disk_usage(self._data_dir)
             size, there = self._size(usage), self._held()
             held = there >= size  # less: none yet, or a crash came while it was made
-            if not held and usage.free >= size - there + MIB:
+            if not held and not self.borrowers and usage.free >= size - there + MIB:
                 held = self._make(size)
                 usage = self._fs.disk_usage(self._data_dir)
             self.low = usage.free < LOW_SHARE * usage.total
             if not held or usage.free < max(size, RAFT_DISK_MARGIN):
                 self._set_full(True)
-            elif self.full and usage.free >= 2 * max(size, RAFT_DISK_MARGIN):
+            elif self.full and usage.free >= _resume_at(size):
                 self._set_full(False)
             return usage
 
@@ -112,3 +116,8 @@ class DiskReserve:
             _log.warning("could not create the disk reserve of %d bytes: %s", size, error)
             return False
         return True
+
+
+def _resume_at(reserve: int) -> int:
+    """Return the free space at which a full disk takes records again."""
+    return 2 * max(reserve, RAFT_DISK_MARGIN)

@@ -144,7 +144,7 @@ def admitted_until_full(fs: SimFileSystem, room: DiskReserve, size: int) -> int:
     return appends
 
 
-@pytest.mark.parametrize("size", [10_000, MIB - 1, 3 * MIB])
+@pytest.mark.parametrize("size", [10_000, MIB - 1])
 def test_records_are_admitted_until_only_the_reserve_is_free(size: int) -> None:
     fs = folder(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
@@ -176,3 +176,12 @@ def test_records_are_admitted_again_when_twice_the_reserve_is_free() -> None:
 def test_without_a_reserve_or_a_known_free_space_the_append_decides() -> None:
     assert DiskReserve(folder(10), "/d", 0).admit(MIB)
     assert DiskReserve(folder(10), "/missing", 2 * MIB).admit(MIB)
+
+
+def test_a_request_larger_than_the_spare_space_is_refused_without_filling_the_disk() -> None:
+    """The next check would find room again, so every retry would move the broker's roles."""
+    fs = folder(12 * MIB)
+    room = DiskReserve(fs, "/d", 2 * MIB)
+    room.look()
+    assert admitted_until_full(fs, room, 3 * MIB) == 2
+    assert not room.full and room.admit(MIB)

@@ -9,7 +9,10 @@ from typing import Any
 
 import pytest
 
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import OffsetOutOfRange, StorageFull
+from flyq.storage.compaction.cleaner import Abandoned
+from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from flyq.storage.producers.state import ProducerTable
@@ -336,3 +339,25 @@ def open_after_crash(fs: SimFileSystem, step: int, power: bool, point: RecoveryP
     fs.crash_at(None)
     check_dense(log)
     return log.log_start_offset, log.log_end_offset
+
+
+def test_a_compaction_pass_that_meets_a_purge_is_abandoned(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A missing file must not count as corruption, which would discard the replica."""
+    log = new_log(tmp_path, config(cleanup_policy="compact,delete"))
+    fill(log, 200)
+    log.raise_high_watermark(200, 1)
+    log = reopen(log, clean=True)
+    running = log.begin_compaction(1, NOW, budget=1 << 20, salt=bytes(SALT_SIZE), pace=lambda size: None)
+    log.delete_segments(1)
+    unlink, checked = OsFileSystem.unlink, []
+
+    def unlink_and_compact(fs: OsFileSystem, path: str) -> None:
+        unlink(fs, path)
+        if path.endswith(".log.deleted"):
+            with pytest.raises(Abandoned):
+                running.learn()
+            checked.append(path)
+
+    monkeypatch.setattr(OsFileSystem, "unlink", unlink_and_compact)
+    log.purge_deleted(NOW, at_once=True)
+    assert len(checked) == 1

@@ -1,0 +1,25 @@
+"""Jobs that free space may use the ballast's (S7)."""
+
+from __future__ import annotations
+
+from flyq.model.errors import StorageFull
+from flyq.model.limits import MIB
+from flyq.storage.datadir.disk_reserve import DiskReserve
+from tests.support.sim_filesystem import SimFileSystem
+from tests.unit.replica.conftest import Bench
+
+
+async def test_the_ballast_is_not_recreated_while_a_job_needs_its_space(bench: Bench) -> None:
+    fs = SimFileSystem(1)
+    fs.make_dirs("/d")
+    fs.limit_space(4 * MIB)
+    room = bench.context.room = DiskReserve(fs, "/d", 2 * MIB)
+
+    def job() -> int:
+        free = room.look().free  # the periodic check, in the middle of a long rewrite
+        if free < 3 * MIB:
+            raise StorageFull
+        return free
+
+    assert await bench.context.run_freeing(job, bench.context.run) == 4 * MIB
+    assert room.look().free == 2 * MIB
