@@ -9,6 +9,7 @@ from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic,
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.feature_levels import START_OFFSETS_LEVEL
+from flyq.model.messages.group import ASSIGNED
 from tests.sim.groups.broker import UP, Broker
 from tests.sim.groups.consumer import Consumer, Stranger
 from tests.sim.groups.oracle import require
@@ -284,7 +285,8 @@ class Faults:
 
         def balanced() -> bool:
             counts = [len(c.member.owned - c.member.releasing) for c in (member, joiner)]
-            return sum(counts) == len(world.keys("a")) and max(counts) - min(counts) <= 1
+            done = joiner.member.progress == (frozenset(["a"]), ASSIGNED)
+            return done and sum(counts) == len(world.keys("a")) and max(counts) - min(counts) <= 1
 
         require(world.run_until(world.now + SERVICE_SECONDS, balanced), "service: the group is not rebalanced")
         if not member.member.owned:
