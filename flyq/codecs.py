@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from codecs import lookup
 from collections.abc import Callable
 from dataclasses import dataclass, is_dataclass
 from typing import Any, Generic, TypeVar, get_args, overload
@@ -10,11 +11,14 @@ from typing import Any, Generic, TypeVar, get_args, overload
 import cbor2
 import msgspec
 
+from flyq.client.codec_checks import check_round_trip, has_non_finite, pydantic_validator
 from flyq.model.errors import UsageError
 
 __all__ = ["Codec", "cbor", "json", "text"]
 
 T = TypeVar("T")
+
+_MASKED_SECRET = b"**********"
 
 
 @dataclass(frozen=True)
@@ -43,7 +47,17 @@ def text(encoding: str = "utf-8") -> Codec[str]:
         "".encode(encoding)
     except (LookupError, TypeError):
         raise UsageError(f"encoding must be the name of a text encoding, not {encoding!r}") from None
-    return Codec(lambda value: value.encode(encoding), lambda data: data.decode(encoding))
+    codec: Codec[str] = Codec(lambda value: value.encode(encoding), lambda data: data.decode(encoding))
+    if lookup(encoding).name.startswith("utf-"):
+        return codec
+
+    def encode_exactly(value: str) -> bytes:
+        data = codec.encode(value)
+        if codec.decode(data) != value:
+            raise ValueError(f"{encoding} would replace characters of the text with similar ones; use utf-8")
+        return data
+
+    return Codec(encode_exactly, codec.decode)
 
 
 @overload
@@ -52,6 +66,8 @@ def json(model: type[T]) -> Codec[T]: ...
 def json(model: object = ...) -> Codec[Any]: ...
 def json(model: Any = Any) -> Codec[Any]:
     """Return a JSON codec. Decoding validates the data against `model`.
+
+    Encoding refuses NaN, infinities, and pydantic secrets and excluded fields whose value would be lost.
 
     Args:
         model: A dataclass, a `msgspec.Struct`, a pydantic model, or a type such as `list[int]`.
@@ -63,9 +79,19 @@ def json(model: Any = Any) -> Codec[Any]:
         from pydantic import TypeAdapter
 
         adapter = TypeAdapter(model)
-        return _codec(model, lambda v: adapter.dump_json(v, by_alias=True, round_trip=True), adapter.validate_json)
+        validator, lossy = pydantic_validator(adapter)
+        return _codec(
+            model,
+            lambda value: adapter.dump_json(value, by_alias=True, round_trip=True),
+            validator.validate_json,
+            lambda value, data: lossy or _MASKED_SECRET in data or _has_nulled_float(value, data),
+        )
     _check_model(model)
-    return _codec(model, msgspec.json.encode, msgspec.json.Decoder(model).decode)
+    return _codec(model, msgspec.json.encode, msgspec.json.Decoder(model).decode, _has_nulled_float)
+
+
+def _has_nulled_float(value: Any, data: bytes) -> bool:
+    return b"null" in data and has_non_finite(value)
 
 
 @overload
@@ -88,28 +114,37 @@ def cbor(model: Any = Any) -> Codec[Any]:
         from pydantic_core import to_jsonable_python
 
         adapter = TypeAdapter(model)
+        validator, lossy = pydantic_validator(adapter)
         return _codec(
             model,
             lambda value: _dump_cbor(adapter.dump_python(value, by_alias=True, round_trip=True), to_jsonable_python),
-            lambda data: adapter.validate_python(_load_cbor(data), strict=False),
+            lambda data: validator.validate_python(_load_cbor(data), strict=False),
+            lambda value, data: lossy or _MASKED_SECRET in data,
         )
     _check_model(model)
     return _codec(model, _dump_cbor, lambda data: msgspec.convert(_load_cbor(data), model, builtin_types=(bytes,)))
 
 
-def _codec(model: Any, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]) -> Codec[Any]:
-    """Refuse to encode instances of other classes, which consumers could not decode."""
-    if not isinstance(model, type) or not (
+def _codec(
+    model: Any,
+    encode: Callable[[Any], bytes],
+    decode: Callable[[bytes], Any],
+    may_change: Callable[[Any, bytes], bool] | None = None,
+) -> Codec[Any]:
+    """Refuse instances of other classes, and values for which `may_change` holds unless they decode unchanged."""
+    is_class = isinstance(model, type) and (
         is_dataclass(model) or issubclass(model, msgspec.Struct) or _uses_pydantic(model)
-    ):
-        return Codec(encode, decode)
+    )
 
-    def encode_instance(value: Any) -> bytes:
-        if not isinstance(value, model):
+    def encode_checked(value: Any) -> bytes:
+        if is_class and not isinstance(value, model):
             raise TypeError(f"expected {model.__name__}, not {type(value).__name__}")
-        return encode(value)
+        data = encode(value)
+        if may_change is not None and may_change(value, data):
+            check_round_trip(value, data, decode)
+        return data
 
-    return Codec(encode_instance, decode)
+    return Codec(encode_checked, decode)
 
 
 def _uses_pydantic(model: Any) -> bool:

@@ -1,0 +1,123 @@
+"""Detects values that a codec would change, and lets pydantic read the field names that it writes."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import re
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+_MSGPACK_NON_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
+_SCALARS = frozenset((str, int, bool, bytes, type(None)))
+
+
+def has_non_finite(value: Any) -> bool:
+    """Whether a value contains NaN or an infinity."""
+    with suppress(TypeError, OverflowError, ValueError):  # MessagePack keeps them, and is much faster than a walk
+        if not _MSGPACK_NON_FINITE.search(msgspec.msgpack.encode(value)):
+            return False
+    return _contains_non_finite(value)
+
+
+def _contains_non_finite(value: Any) -> bool:
+    if isinstance(value, float):
+        return not math.isfinite(value)
+    parts = value if isinstance(value, set | frozenset) else (_parts(value) or {}).values()
+    return any(type(part) not in _SCALARS and _contains_non_finite(part) for part in parts)
+
+
+def _parts(value: Any) -> Mapping[Any, Any] | None:
+    """The fields or elements of a value by name or index, or None if it has none."""
+    if isinstance(value, Mapping):
+        return value
+    if isinstance(value, list | tuple | deque):
+        return dict(enumerate(value))
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.asdict(value)
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
+    if hasattr(value, "__attrs_attrs__"):
+        return {field.name: getattr(value, field.name, None) for field in value.__attrs_attrs__}
+    if hasattr(value, "__pydantic_fields_set__"):
+        fields = {name: getattr(value, name, None) for name in type(value).model_fields}
+        return fields | (value.__pydantic_extra__ or {})
+    return None
+
+
+def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any]) -> None:
+    """Raise `ValueError` unless `data` decodes to `value`. Messages name the field but not its value."""
+    non_finite = "JSON has no NaN or infinity; use None or codecs.cbor"
+    try:
+        decoded = decode(data)
+    except (ValueError, msgspec.DecodeError) as error:
+        reason = non_finite if _contains_non_finite(value) else "check its aliases, secrets and excluded fields"
+        raise ValueError(f"the value could not be decoded again: {reason}") from error
+    for path, part in _differences(value, decoded, "value"):
+        if hasattr(part, "get_secret_value"):
+            reason = "pydantic masks secrets; add a field_serializer that reveals it, or use a plain type"
+        elif _contains_non_finite(part):
+            reason = non_finite
+        else:
+            reason = "it is excluded from serialization, or its alias or type does not survive encoding"
+        raise ValueError(f"{path} would be decoded as a different value: {reason}")
+
+
+def _differences(value: Any, decoded: Any, path: str) -> Iterator[tuple[str, Any]]:
+    ours, theirs = _parts(value), _parts(decoded)
+    if ours is None or theirs is None:
+        both_nan = value != value and decoded != decoded
+        if value != decoded and not both_nan:
+            yield path, value
+        return
+    for name, part in ours.items():
+        if name in theirs:
+            yield from _differences(part, theirs[name], f"{path}.{name}")
+        else:
+            yield f"{path}.{name}", part
+
+
+def pydantic_validator(adapter: Any) -> tuple[Any, bool]:
+    """Return a validator that also accepts serialization aliases, and whether encoding may lose a field."""
+    from pydantic import PydanticUserError
+    from pydantic_core import SchemaValidator
+
+    risks: set[str] = set()
+    try:
+        schema = _with_written_names(dict(adapter.core_schema), risks)
+    except PydanticUserError:  # a forward reference is not defined yet
+        return adapter, True
+    if "alias" not in risks:
+        return adapter, bool(risks)
+    try:
+        return SchemaValidator(schema, _use_prebuilt=False), True  # the classes' own validators lack the aliases
+    except TypeError:  # older versions of pydantic
+        return SchemaValidator(schema), True
+
+
+def _with_written_names(node: Any, risks: set[str]) -> Any:
+    """Copy a core schema, adding the name under which each field is written to the names under which it is read."""
+    if type(node) in (list, tuple):
+        return type(node)(_with_written_names(item, risks) for item in node)
+    if type(node) is not dict:
+        return node
+    node = {key: _with_written_names(item, risks) for key, item in node.items()}
+    if node.get("type") in ("model-fields", "typed-dict"):
+        fields = node.get("fields", {})
+    elif node.get("type") == "dataclass-args":
+        fields = {field["name"]: field for field in node["fields"]}
+    else:
+        return node
+    for name, field in fields.items():
+        if field.get("serialization_exclude") or field.get("serialization_exclude_if"):
+            risks.add("exclude")
+        read = field.get("validation_alias") or name
+        paths = [[read]] if isinstance(read, str) else read if isinstance(read[0], list) else [read]
+        if (written := [field.get("serialization_alias") or name]) not in paths:
+            field["validation_alias"] = [*paths, written]
+            risks.add("alias")
+    return node
