@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Mapping
+import sys
+import threading
+from collections.abc import AsyncIterator, Iterator, Mapping
 
 from flyq.app.broker import Broker
 from flyq.app.config import load_config
@@ -13,6 +15,28 @@ from flyq.model.limits import MAX_CONNECTIONS, MAX_OPEN_SEGMENT_FILES
 from flyq.testing.helpers import AsyncHelpers, Helpers
 from flyq.testing.loop_thread import LoopThread
 from flyq.testing.settings import broker_settings
+
+_SWITCH_INTERVAL = 0.0002
+_replaced_intervals: list[float] = []
+_interval_lock = threading.Lock()
+
+
+@contextlib.contextmanager
+def _short_switch_interval() -> Iterator[None]:
+    """Lower the interpreter's switch interval while any broker runs.
+
+    A thread demands the GIL only after waiting a whole interval, and every release restarts that wait. A busy event
+    loop releases the GIL to poll its sockets and takes it back before a thread on another core has woken up. If it
+    polls more often than the interval, as a send loop does, the broker's thread is starved.
+    """
+    with _interval_lock:
+        _replaced_intervals.append(sys.getswitchinterval())
+        sys.setswitchinterval(min(_SWITCH_INTERVAL, _replaced_intervals[-1]))
+    try:
+        yield
+    finally:
+        with _interval_lock:
+            sys.setswitchinterval(_replaced_intervals.pop())  # the last broker to stop restores the first value
 
 
 class FlyqBroker(Helpers):
@@ -35,7 +59,7 @@ class FlyqBroker(Helpers):
 
     @contextlib.asynccontextmanager
     async def _serve(self) -> AsyncIterator[None]:
-        with temporary_directory("flyq-broker-") as directory:
+        with _short_switch_interval(), temporary_directory("flyq-broker-") as directory:
             defaults = {
                 "broker.data_dir": directory,
                 "broker.shutdown_timeout_ms": 1,  # do not wait for clients that the test left open

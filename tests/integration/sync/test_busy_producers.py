@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import Any
@@ -15,8 +15,8 @@ import pytest
 import flyq
 from flyq import sync
 from flyq.client.producer import compressor
+from flyq.client.producer.producer import _YIELD_INTERVAL
 from flyq.model import errors as e
-from tests.support.commands import read_line, start, stop
 
 MOMENT, MOMENT_MS = datetime(2100, 1, 1, 0, 0, 0, 123999, UTC), 4102444800123
 COUNT = 3000
@@ -99,20 +99,9 @@ def test_an_error_names_the_parameter(client: sync.Client, topic: str, name: str
     assert isinstance(results[1], e.InvalidRecord) and name in str(results.first_error) and results[2].offset == 1
 
 
-@pytest.fixture
-def broker_process() -> Iterator[str]:
-    """A broker in a thread could be starved of the GIL by a loop that never blocks."""
-    process = start("dev", "--port", "0")
-    try:
-        yield read_line(process.stdout).split()[-1].decode()
-    finally:
-        stop(process)
-
-
-async def test_a_send_loop_lets_its_records_be_delivered(broker_process: str) -> None:
-    topic = "t"
-    async with flyq.connect(broker_process) as client, client.producer(buffer_memory=1 << 40) as producer:
-        await client.admin.create_topics([topic])
+async def test_a_send_loop_lets_its_records_be_delivered(address: str, topic: str) -> None:
+    assert sys.getswitchinterval() < _YIELD_INTERVAL / 2, "a send loop can starve the broker's thread of the GIL"
+    async with flyq.connect(address) as client, client.producer(buffer_memory=1 << 40) as producer:
         for _ in range(3):
             delivery = await producer.send(topic, b"v")
             while not delivery.done:
