@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import base64
+from contextlib import suppress
 from typing import Any
+
+import msgspec
 
 from flyq.model.errors import UsageError
 from flyq.records.message import Headers
@@ -34,6 +37,22 @@ def bytes_from_json(what: str, value: Any) -> bytes | None:
         except ValueError:
             raise UsageError(f"{what} is not valid base64") from None
     raise UsageError(f'{what} must be text, null or {{"base64": "..."}}; write JSON inside a record as text')
+
+
+class _Base64(msgspec.Struct, forbid_unknown_fields=True):
+    base64: str
+
+
+def bytes_from_raw_json(what: str, raw: msgspec.Raw) -> bytes | None:
+    """Like `bytes_from_json`, but keep any other JSON exactly as written. Also raises the errors of decoding."""
+    first = memoryview(raw)[0]
+    if first in b'"n':
+        return bytes_from_json(what, msgspec.json.decode(raw))
+    if first in b"{":
+        with suppress(msgspec.ValidationError):
+            return bytes_from_json(what, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
+    str(raw, "utf-8")  # msgspec does not check the encoding of JSON that it skips
+    return bytes(raw)
 
 
 def json_headers(headers: Headers) -> list[list[Any]]:

@@ -7,8 +7,10 @@ import csv
 import io
 import re
 from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
 from itertools import islice, zip_longest
 
+from flyq.cli.common.output import note
 from flyq.cli.common.terminal import escaped
 from flyq.model.errors import UsageError
 
@@ -28,7 +30,8 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
 
     Args:
         text: The decoded file.
-        columns: The allowed column names in lower case. The header may have them in any order and case.
+        columns: The column names in lower case. The header may have them in any order and case. Other columns are
+            ignored with a warning, unless one looks like a misspelling.
         required: The columns that must be present, in the order of a file without a header. The last is a number.
 
     Yields:
@@ -38,15 +41,17 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
         UsageError: The header or a row is invalid.
     """
     delimiter, header_line, names = _layout(text, columns, required)
+    if ignored := [name[:100] for name in names if name and name not in columns]:
+        note(f"flyq: warning: ignoring the column{'s' * (len(ignored) > 1)} {', '.join(map(repr, ignored[:10]))}")
     for line, cells in _rows(text, delimiter):
         if line <= header_line or _names(cells) == names:
             continue
         pairs = list(zip_longest(names, cells))
-        if any(cell is None if name else cell and cell.strip() for name, cell in pairs):
+        if any((cell is None and name in columns) if name else cell and cell.strip() for name, cell in pairs):
             raise UsageError(
                 f"line {line} of the file has the wrong number of values for {','.join(filter(None, names))}"
             )
-        yield line, {name: cell for name, cell in pairs if name}
+        yield line, {name: cell for name, cell in pairs if name in columns}
 
 
 def whole_number(cell: str, column: str) -> int:
@@ -64,9 +69,7 @@ def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple
         for index, (line, names) in enumerate(_first_rows(text, delimiter)):
             filled = list(filter(None, names))
             if set(filled) >= set(required):
-                for name in filled:
-                    if name not in columns or filled.count(name) > 1:
-                        raise UsageError(f"{expected}; the column {name[:100]!r} is unknown or repeated")
+                _check_header(filled, columns, expected)
                 return delimiter, line, names
             if index == 0 and len(filled) == len(required) and filled[-1][0].isdigit():
                 return delimiter, 0, list(required)
@@ -74,6 +77,18 @@ def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple
                 break  # data, which must not be skipped as a title
     first = text[:200].partition("\n")[0].strip()
     raise UsageError(f"{expected}, or rows of {','.join(required)}; found {first!r}")
+
+
+def _check_header(names: list[str], columns: Sequence[str], expected: str) -> None:
+    """Refuse a repeated column, and an unknown one that may be meant as an absent optional column."""
+    for column in columns:
+        if names.count(column) > 1:
+            raise UsageError(f"{expected}; the column {column!r} is repeated")
+        if column in names:
+            continue
+        for name in (name[:100] for name in names if name not in columns):
+            if column in name or get_close_matches(name, [column], cutoff=0.65):
+                raise UsageError(f"{expected}; the column {name!r} is unknown: rename it to {column!r} or remove it")
 
 
 def _first_rows(text: str, delimiter: str) -> Iterator[tuple[int, list[str]]]:

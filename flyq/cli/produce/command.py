@@ -18,6 +18,7 @@ from flyq.cli.common.options import progress_option, target_options
 from flyq.cli.common.output import FORMATS, Column, emit, note
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineParser, LineSplitter, input_warning, line_parser, parse_header
 from flyq.model.errors import (
     DeserializeError,
@@ -55,6 +56,7 @@ class Job(NamedTuple):
     limit: int | None
     rate: float | None
     text: bool = False
+    json: bool = False
 
 
 class Outcome:
@@ -118,8 +120,8 @@ def explained(error: FlyqError) -> str:
     default="value",
     show_default=True,
     metavar="FORMAT",
-    help="Input format: value, json (as written by consume -f json), or a format string with %k %v %h %d, such as "
-    "'%k:%v'.",
+    help="Input format: value, json (as written by consume -f json, or an array of such records), or a format "
+    "string with %k %v %h %d, such as '%k:%v'.",
 )
 @click.option("--input-file", metavar="FILE", help="Read lines from FILE, not from standard input.")
 @click.option("--text", "as_text", is_flag=True, help="Read text: accept CRLF and a byte order mark, skip blank lines.")
@@ -184,9 +186,10 @@ def produce(
         delimiter=argument_bytes(key_delimiter) if key_delimiter else None,
         empty_is_null=empty_is_null,
     )
+    is_json = record_format == "json"
     job = Job(
-        topic, [argument_bytes(text) for text in messages], input_file, parse,
-        [_header(text) for text in headers], partition, count, _parse_rate(rate), as_text or record_format == "json",
+        topic, [line for text in messages for line in _records_of(text, is_json)], input_file, parse,
+        [_header(text) for text in headers], partition, count, _parse_rate(rate), as_text or is_json, is_json,
     )  # fmt: skip
     for number, line in enumerate(job.messages, 1):
         _message(job, number, line)  # mistakes are told before anything is sent
@@ -285,7 +288,7 @@ async def _batches(job: Job) -> AsyncIterator[list[Message]]:
         while batch := [_message(job, number, line) for number, line in enumerate(islice(lines, most), 1)]:
             yield batch
         return
-    splitter = LineSplitter()
+    splitter = JsonSplitter() if job.json else LineSplitter()
     source = open_input(job.input_file)
     if source.isatty():
         note("enter one record per line; press Ctrl-D to finish")
@@ -342,6 +345,17 @@ def _message(job: Job, number: int, line: bytes) -> Message:
     if job.headers:
         message.headers = [*job.headers, *(message.headers or ())]
     return message
+
+
+def _records_of(argument: str, is_json: bool) -> list[bytes]:
+    """A MESSAGE is one record, unless it is a JSON array of records."""
+    data = argument_bytes(argument)
+    if not is_json or not data.lstrip().startswith(b"["):
+        return [data]
+    splitter = JsonSplitter()
+    if records := [*splitter.feed(data), *splitter.finish()]:
+        return records
+    raise UsageError("a MESSAGE is an empty array; it must hold at least one record")
 
 
 def _header(text: str) -> tuple[str, bytes | None]:

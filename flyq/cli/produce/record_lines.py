@@ -14,13 +14,14 @@ from flyq.cli.common.record_format import split_tokens, unescape
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.text import BYTE_ORDER_MARKS
-from flyq.records.json_form import bytes_from_json
+from flyq.records.json_form import bytes_from_raw_json
 from flyq.records.message import Message
 
 MAX_LINE = MAX_BATCH_BYTES
 """A line becomes one record, and no record can be larger than a batch."""
 
 LineParser = Callable[[bytes], Message]
+_ABSENT, _NULL = msgspec.Raw(), msgspec.Raw(b"null")
 
 
 class LineSplitter:
@@ -118,9 +119,9 @@ def input_warning(start: bytes, *, text: bool) -> str | None:
 class JsonRecord(msgspec.Struct, forbid_unknown_fields=True):
     """A line of `flyq consume -f json`. Topic, partition and offset are ignored."""
 
-    value: Any = msgspec.UNSET
-    key: Any = None
-    headers: list[tuple[str, Any]] | None = None
+    value: msgspec.Raw = _ABSENT
+    key: msgspec.Raw = _NULL
+    headers: list[tuple[str, msgspec.Raw]] | None = None
     timestamp: int | None = None
     topic: Any = None
     partition: Any = None
@@ -129,44 +130,41 @@ class JsonRecord(msgspec.Struct, forbid_unknown_fields=True):
 
 _JSON = msgspec.json.Decoder(JsonRecord)
 _JSON_OBJECT = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_JSON_HEADERS = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw] | None)
 _FIELDS = frozenset(JsonRecord.__struct_fields__)
 _KCAT_FIELDS = frozenset(("topic", "partition", "offset", "tstype", "ts", "broker", "headers", "key", "payload"))
 _NO_VALUE_ADVICE = 'omit -f json to store each line as it is, or write "value": null for a tombstone'
 
 
 def parse_json(line: bytes) -> Message:
-    """Parse a line of `flyq consume -f json` or `kcat -J`. Raises `UsageError`."""
+    """Parse a record as `flyq consume -f json` or `kcat -J` writes it. Raises `UsageError`."""
     try:
         try:
             record = _JSON.decode(line)
         except msgspec.DecodeError:
             # Concatenated files have byte order marks after the first line too.
             record = _foreign_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
+        key, value = bytes_from_raw_json("key", record.key), bytes_from_raw_json("value", record.value or _NULL)
+        headers = [(name, bytes_from_raw_json("a header", raw)) for name, raw in record.headers or ()]
     except UnicodeDecodeError:
         raise UsageError("is not valid UTF-8; save the input as UTF-8") from None
     except (msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f"is not a valid JSON record: {error}; each line must hold one object in UTF-8") from None
-    if record.value is msgspec.UNSET:
-        if record.key is None and not record.headers:
-            raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
-        record.value = None
-    headers = [(name, bytes_from_json("a header", value)) for name, value in record.headers or ()]
+        raise UsageError(
+            f"is not a valid JSON record: {error}; write one object on each line, or one array of objects, in UTF-8"
+        ) from None
+    if not record.value and key is None and not headers:
+        raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
     timestamp = None if record.timestamp == -1 else record.timestamp  # a Kafka record without one
-    return Message(
-        bytes_from_json("value", record.value), bytes_from_json("key", record.key), headers or None, timestamp
-    )
+    return Message(value, key, headers or None, timestamp)
 
 
 def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
     """Convert an object that FlyQ did not write. Data in an unknown field must never turn into a tombstone."""
-    # Fields that are ignored are not decoded, so their content cannot invalidate the line.
-    used = _FIELDS if "value" in raw else _FIELDS | _KCAT_FIELDS
-    fields: dict[str, Any] = {name: msgspec.json.decode(data) if name in used else None for name, data in raw.items()}
-    headers = fields.get("headers")
-    if "payload" in fields and fields.keys() <= _KCAT_FIELDS:
-        fields["value"] = fields["payload"]
-        fields["timestamp"] = fields.get("ts")
-        if isinstance(headers, list) and headers and isinstance(headers[0], str):
+    fields: dict[str, Any] = dict(raw)
+    headers = _JSON_HEADERS.decode(raw.get("headers", _NULL))
+    if "value" not in fields and "payload" in fields and fields.keys() <= _KCAT_FIELDS:
+        fields = {"value": raw["payload"], "key": raw.get("key"), "timestamp": raw.get("ts"), "headers": headers}
+        if isinstance(headers, list) and headers and memoryview(headers[0])[0] == ord('"'):
             fields["headers"] = [headers[at : at + 2] for at in range(0, len(headers), 2)]
     if isinstance(headers, dict):
         fields["headers"] = list(headers.items())
@@ -178,7 +176,7 @@ def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
             raise UsageError(f'has the field {name[:100]!r}; write "{intended}"')
         if "value" not in fields:
             raise UsageError(f'has no "value" field, and {name[:100]!r} would be lost; {_NO_VALUE_ADVICE}')
-    return msgspec.convert({name: fields[name] for name in fields.keys() & _FIELDS}, JsonRecord)
+    return _JSON.decode(msgspec.json.encode({name: fields[name] for name in fields.keys() & _FIELDS}))
 
 
 def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes | None]) -> LineParser:

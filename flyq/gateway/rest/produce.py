@@ -25,6 +25,7 @@ from flyq.protocol.request import Peer, Reply, Request
 
 _CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
 """A page of another site cannot send these without a CORS preflight, which the broker refuses."""
+_BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
 _INLINE_BYTES = 2 * limits.KIB
 """Larger bodies are parsed in a thread."""
 
@@ -49,7 +50,7 @@ class RestProduce:
         topic = (await self._ask(request, apis.METADATA, message, m.MetadataResponse))[0].topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
-        if request.content_type not in _CONTENT_TYPES:
+        if request.content_type not in _CONTENT_TYPES and not _is_command_line_form(request):
             raise web.HTTPUnsupportedMediaType(reason="Content-Type must be application/json; with curl, use --json")
         if request.query:
             raise InvalidRequest("this request takes no query parameters; set key and partition in each record")
@@ -91,6 +92,15 @@ class RestProduce:
         if reply.settled is not None:
             body.in_use.append(reply.settled)
         return cast(m.ProduceResponse, reply.message).partitions
+
+
+def _is_command_line_form(request: web.Request) -> bool:
+    """Whether this is the default content type of `curl -d` or wget, which is refused from anything like a browser."""
+    return (
+        request.content_type == "application/x-www-form-urlencoded"
+        and not any(name in request.headers for name in _BROWSER_HEADERS)
+        and request.headers.get("User-Agent", "").lower().startswith(("curl/", "wget/"))
+    )
 
 
 def _response(topic: str, writes: list[PartitionWrite], results: list[m.ProduceResult]) -> web.Response:

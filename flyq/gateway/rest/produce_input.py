@@ -6,7 +6,7 @@ Nested JSON stays undecoded, which preserves it exactly and keeps memory proport
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import cache
 from itertools import islice, takewhile
 from random import Random
@@ -20,7 +20,7 @@ from flyq.model.limits import KIB
 from flyq.model.messages.core import TopicInfo
 from flyq.model.text import BYTE_ORDER_MARKS, Utf8Transcoder
 from flyq.records.builder import BatchBuilder, check_timestamp, record_size
-from flyq.records.json_form import bytes_from_json
+from flyq.records.json_form import bytes_from_raw_json
 from flyq.records.message import Headers
 from flyq.records.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
 
@@ -31,7 +31,7 @@ MAX_HEADERS_BYTES = 256 * KIB
 """Of the JSON of one record's headers."""
 
 _ABSENT, _NULL = Raw(), Raw(b"null")
-_LINE = re.compile(rb"\S[^\r\n]*")
+_TRAILING = re.compile(r"trailing characters \(byte (\d+)\)")
 _EXAMPLE = 'a record looks like {"key": "k", "value": "v"}'
 
 
@@ -73,10 +73,6 @@ class _Page(msgspec.Struct, forbid_unknown_fields=True):
     more: Raw = _ABSENT
 
 
-class _Base64(msgspec.Struct, forbid_unknown_fields=True):
-    base64: str
-
-
 _HEADERS = msgspec.json.Decoder(dict[str, Raw] | list[tuple[str, Raw]] | None)
 
 
@@ -113,8 +109,7 @@ def _split(body: bytes | bytearray) -> list[Raw]:
     except msgspec.DecodeError as error:
         if "trailing characters" not in str(error):
             raise
-        view = memoryview(body)
-        return [Raw(view[line.start() : line.end()]) for line in islice(_LINE.finditer(body), MAX_RECORDS + 1)]
+        return list(islice(_sequence(body), MAX_RECORDS + 1))
     if memoryview(document)[0] != ord("["):
         try:
             document = msgspec.json.decode(document, type=_Page).records
@@ -123,6 +118,20 @@ def _split(body: bytes | bytearray) -> list[Raw]:
     if len(document) <= 64 * KIB:
         return msgspec.json.decode(document, type=list[Raw])
     return list(takewhile(len, msgspec.structs.astuple(_array_prefix().decode(document))))
+
+
+def _sequence(body: bytes | bytearray) -> Iterator[Raw]:
+    """Split consecutive JSON values. They need no separator, because `curl -d @file` removes line endings."""
+    view, start = memoryview(body), 0
+    while start < len(body):
+        try:
+            msgspec.json.decode(view[start:], type=Raw)
+            end = len(body)
+        except (msgspec.DecodeError, RecursionError) as error:
+            trailing = _TRAILING.search(str(error))  # the position is just after the first trailing character
+            end = len(body) if trailing is None else start + max(1, int(trailing[1]) - 1)
+        yield Raw(view[start:end])  # an invalid rest is reported with its position when it is decoded
+        start = end
 
 
 @cache
@@ -142,23 +151,15 @@ def _record(item: Raw, now_ms: int) -> InputRecord:
         pairs = _HEADERS.decode(record.headers) or ()
     except msgspec.ValidationError:
         raise InvalidRecord("headers must be an object or an array of [name, value] pairs") from None
-    headers = [(name, _bytes("a header", raw)) for name, raw in (pairs.items() if isinstance(pairs, dict) else pairs)]
-    key, value = _bytes("key", record.key), _bytes("value", record.value)
+    headers = [
+        (name, bytes_from_raw_json("a header", raw))
+        for name, raw in (pairs.items() if isinstance(pairs, dict) else pairs)
+    ]
+    key, value = bytes_from_raw_json("key", record.key), bytes_from_raw_json("value", record.value)
     timestamp = now_ms if record.timestamp is None or record.timestamp == -1 else check_timestamp(record.timestamp)
     # In a consumed record, the partition is that of the source topic.
     partition = record.partition if record.offset is None else None
     return InputRecord(key, value, headers, timestamp, partition, record_size(key, value, headers))
-
-
-def _bytes(what: str, raw: Raw) -> bytes | None:
-    first = memoryview(raw)[0]
-    if first in b'"n':
-        return bytes_from_json(what, msgspec.json.decode(raw))
-    if first in b"{":
-        with suppress(msgspec.ValidationError):
-            return bytes_from_json(what, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
-    str(raw, "utf-8")  # msgspec does not check the encoding of JSON that it skips
-    return bytes(raw)
 
 
 def plan_writes(records: list[InputRecord], topic: TopicInfo) -> list[PartitionWrite]:

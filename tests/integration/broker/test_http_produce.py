@@ -106,6 +106,23 @@ async def test_a_refused_request_writes_nothing(rig: Any) -> None:
     assert await rig.values("t") == []
 
 
+async def test_curl_can_post_a_json_lines_file_as_a_form_but_a_browser_cannot(rig: Any) -> None:
+    await rig.create("t")
+    curl = {"Content-Type": "application/x-www-form-urlencoded", "User-Agent": "curl/8.5.0"}
+    body = b'{"value": "}{ a+b%20"}{"value": {"n": 1.10}} {\n"value": "c"}\r\n'
+    for browser in (
+        {"User-Agent": "Mozilla/5.0"},
+        {"Origin": f"http://127.0.0.1:{rig.port}"},
+        {"Referer": "http://a/"},
+    ):
+        assert (await post(rig, body, headers=curl | browser))[0] == 415
+    for wrong in (b'{"value": "a"}{"value":', b'{"value": "a"},{"value": "b"}', b'{"value": "a"}x'):
+        status, response = await post(rig, wrong, headers=curl)
+        assert (status, response["error"]["details"]) == (400, {"record": 1})
+    assert (await post(rig, body, headers=curl))[0] == 200
+    assert await rig.values("t") == [b"}{ a+b%20", b'{"n": 1.10}', b"c"]
+
+
 async def test_large_bodies_in_every_transfer_form(rig: Any) -> None:
     await rig.create("t")
     records = [{"value": "GET /v1/binary " * 4}] * MAX_RECORDS

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineSplitter, line_parser, parse_header, parse_json
 from flyq.model.errors import UsageError
 from flyq.records.message import Message
@@ -84,12 +85,8 @@ def test_token_formats_that_cannot_be_read(form: str) -> None:
         (b"", "is not a valid JSON record"),
         (b"{", "is not a valid JSON record"),
         (b"[]", "is not a valid JSON record"),
-        (b'{"value": 5}', 'value must be text, null or {"base64"'),
         (b'{"value": {"base64": "!"}}', "value is not valid base64"),
-        (b'{"value": {"base64": 5}}', "value must be text"),
-        (b'{"key": []}', "key must be text"),
         (b'{"headers": [["a"]]}', "is not a valid JSON record"),
-        (b'{"headers": [["a", 5]]}', "a header must be text"),
         (b'{"timestamp": "now"}', "is not a valid JSON record"),
         (b"\xff", "is not a valid JSON record"),
         (b"[" * 5000, "is not a valid JSON record"),
@@ -117,3 +114,34 @@ def test_headers_of_options() -> None:
     assert parse_header("a") == ("a", None)
     with pytest.raises(UsageError, match="name=value"):
         parse_header("=b")
+
+
+def test_nested_json_is_stored_as_written() -> None:
+    for extra in (b"", b', "note": 1'):
+        message = parse_json(b'{"key": 7, "value": {"total": 9.90, "n": 1e999}, "headers": [["h", [1]]]%s}' % extra)
+        assert (message.key, message.value) == (b"7", b'{"total": 9.90, "n": 1e999}')
+        assert message.headers == [("h", b"[1]")]
+
+
+def split_json(data: bytes, size: int, limit: int = 1000) -> list[tuple[int, bytes]]:
+    splitter = JsonSplitter(limit)
+    pieces = [splitter.feed(data[at : at + size]) for at in range(0, len(data), size)]
+    return [(splitter.count, record) for piece in (*pieces, splitter.finish()) for record in piece]
+
+
+@pytest.mark.parametrize("size", [1, 3, 1000])
+def test_json_arrays_and_indented_objects_are_split(size: int) -> None:
+    one, two = b'{"value": "}]\\"\\\\"}', b'{\r\n "value": {"a": [{}]}\r\n}'
+    assert split_json(b"\n[%s,\r\n%s]\n\xef\xbb\xbf[%s]" % (one, two, one), size) == [(2, one), (3, two), (6, one)]
+    assert split_json(two + b"\n" + one, size) == [(1, two), (4, one)]
+    assert split_json(one + b"\n" + one, size) == [(1, one), (2, one)]
+    assert split_json(b" [ ] ", size) == split_json(b"", size) == []
+    for wrong, message in (
+        (b"[" + one, "ends inside"),
+        (b'[{"value": "a', "ends inside"),
+        (b"{", "ends inside"),
+        (b'[\n"a"]', "line 2 .* expected an object"),
+        (b'[{"value": "' + b"a" * 2000, "more than 1000 bytes"),
+    ):
+        with pytest.raises(UsageError, match=message):
+            split_json(wrong, size)

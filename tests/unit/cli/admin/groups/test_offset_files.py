@@ -46,7 +46,9 @@ def test_one_group_is_a_document() -> None:
     [
         (b"", "expected a CSV header"),
         (b"topic,partition\n", "expected a CSV header"),
-        (b"topic,partition,offset,colour\n", "expected a CSV header"),
+        (b"topic,partition,offset,Consumer Group\n", "rename it to 'group'"),
+        (b"topic,partition,offset,gruop\n", "rename it to 'group'"),
+        (b"topic,partition,offset,offset\n", "'offset' is repeated"),
         (b"topic,partition,offset\norders,x,5\n", "line 2 of the file"),
         (b"topic,partition,offset\norders,-1,5\n", "line 2 of the file"),
         (b"topic,partition,offset\norders,1,-5\n", "line 2 of the file"),
@@ -77,3 +79,9 @@ def test_any_bytes_are_offsets_or_a_usage_error(data: bytes) -> None:
         parse_offsets(data)
     except UsageError as error:
         assert error.message
+
+
+def test_extra_columns_are_ignored_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    clean = parse_offsets(b"group,topic,partition,offset\ng,t,0,5\ng,t,1,6\n")
+    assert parse_offsets(b'Lag,group,topic,partition,offset,note\n3,g,t,0,5,"a, b"\n,g,t,1,6\n') == clean
+    assert "ignoring the columns 'lag', 'note'" in capsys.readouterr().err
