@@ -1,4 +1,7 @@
-"""A campaign: a workload, the steps of a schedule one after the other, then peace, and the check of everything."""
+"""A campaign: a workload, the steps of a schedule one after the other, then peace, and the check of everything.
+
+Faults that need a quiet cluster follow, without the workload.
+"""
 
 from __future__ import annotations
 
@@ -10,23 +13,30 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
-from tests.chaos import damage, disks, network, processes, scaling
-from tests.chaos.field import RECOVERY_SECONDS, Field, NoEffect, log_tail
+from tests.chaos import damage, disks, network, outages, processes, quiet, scaling
+from tests.chaos.field import LIMITS, RECOVERY_SECONDS, Field, Limits, NoEffect, log_tail
 from tests.chaos.ground import open_ground
 from tests.chaos.nemesis import Step, schedule
 from tests.chaos.workload import PROMISES, Promise, Workload, open_workload
 from tests.support.cluster import NodeEnded
 
 Fault = Callable[[Field, Step], Awaitable[None]]
-ALWAYS: dict[str, Fault] = {**processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS}
-PRIVILEGED: dict[str, Fault] = {**disks.PRIVILEGED, **network.PRIVILEGED}
+ALWAYS: dict[str, Fault] = {
+    **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
+    **quiet.FAULTS,
+}  # fmt: skip
+PRIVILEGED: dict[str, Fault] = disks.PRIVILEGED | network.PRIVILEGED | outages.PRIVILEGED | outages.QUIET_PRIVILEGED
 ALL = ALWAYS | PRIVILEGED
+HELD = frozenset({*outages.FAULTS, *outages.PRIVILEGED})
+QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS})
+"""These run after the workload has ended, for `QUIET_SHARE` of the time."""
+QUIET_SHARE = 0.25
 ACKNOWLEDGED_A_MINUTE = 10_000
 """At least: a cluster that hardly does anything proves little."""
 
 
 class Plan(NamedTuple):
-    """`seconds` of faults, and at most `steps` of them. `after`: awaited after each, with the field and workload."""
+    """`seconds` of faults, and at most `steps` in each phase. `after` is awaited after each fault under load."""
 
     seed: int
     kinds: Sequence[str]
@@ -35,10 +45,11 @@ class Plan(NamedTuple):
     promises: Sequence[Promise] = PROMISES
     members: int = 3
     after: Callable[[Field, Workload, Step], Awaitable[None]] | None = None
+    limits: Limits = LIMITS
 
 
 class Outcome(NamedTuple):
-    """`faults`: how often each kind took effect; `seconds`: how long the cluster was under faults."""
+    """`faults`: how often each kind took effect; `seconds`: how long the cluster was under faults and load."""
 
     faults: Counter[str]
     acknowledged: int
@@ -49,28 +60,51 @@ class Outcome(NamedTuple):
 async def campaign(folder: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Run it in a new folder. With violations the folder holds history, logs and data of all brokers afterwards."""
     async with open_ground(folder, privileged=privileged) as ground:
-        field = Field(ground, weak=1 + plan.seed % len(ground.cluster.nodes))
-        async with open_workload(ground.cluster, plan.promises, members=plan.members) as work:
-            begin = time.monotonic()
-            faults = await _faults(field, work, plan)
-            seconds = time.monotonic() - begin
-            field.say("peace")
-            try:
-                await _recover(field, {promise.topic for promise in plan.promises})
-            except (TimeoutError, NodeEnded, FlyqError) as error:
-                field.violation(f"no recovery: {error}")
-            else:
-                for text in await work.final_check(RECOVERY_SECONDS):
-                    field.violation(text)
-            _ended_by_themselves(field)
-            outcome = Outcome(faults, work.acknowledged, seconds, field.violations)
+        field = Field(ground, 1 + plan.seed % len(ground.cluster.nodes), plan.limits)
+        loaded, without_load = phases(plan)
+        outcome = Outcome(Counter(), 0, 0.0, field.violations)
+        if loaded.kinds:
+            outcome = await _under_load(field, loaded)
+        if without_load.kinds and not (loaded.kinds and field.violations):  # Keep the data as the violation left it.
+            field.say("no workload from now on")
+            outcome.faults.update(await _faults(field, None, without_load))
+            await quiet.expect_converged(field, "at the end")
+        _ended_by_themselves(field)
         if outcome.violations:
             await ground.cluster.close()
             await asyncio.to_thread(ground.keep)
         return outcome
 
 
-async def _faults(field: Field, work: Workload, plan: Plan) -> Counter[str]:
+def phases(plan: Plan) -> tuple[Plan, Plan]:
+    """Split a plan into the faults under load and those that follow without a workload."""
+    loaded = [kind for kind in plan.kinds if kind not in QUIET]
+    others = [kind for kind in plan.kinds if kind in QUIET]
+    if not loaded or not others:
+        return plan._replace(kinds=loaded), plan._replace(kinds=others)
+    return (
+        plan._replace(kinds=loaded, seconds=plan.seconds * (1 - QUIET_SHARE)),
+        plan._replace(kinds=others, seconds=plan.seconds * QUIET_SHARE),
+    )
+
+
+async def _under_load(field: Field, plan: Plan) -> Outcome:
+    async with open_workload(field.cluster, plan.promises, members=plan.members) as work:
+        begin = time.monotonic()
+        faults = await _faults(field, work, plan)
+        seconds = time.monotonic() - begin
+        field.say("peace")
+        try:
+            await _recover(field, {promise.topic for promise in plan.promises})
+        except (TimeoutError, NodeEnded, FlyqError) as error:
+            field.violation(f"no recovery: {error}")
+        else:
+            for text in await work.final_check(RECOVERY_SECONDS):
+                field.violation(text)
+        return Outcome(faults, work.acknowledged, seconds, field.violations)
+
+
+async def _faults(field: Field, work: Workload | None, plan: Plan) -> Counter[str]:
     counted: Counter[str] = Counter()
     end = time.monotonic() + plan.seconds
     steps: Iterator[Step] = schedule(plan.seed, plan.kinds)
@@ -86,7 +120,7 @@ async def _faults(field: Field, work: Workload, plan: Plan) -> Counter[str]:
         except TimeoutError as error:
             field.violation(f"{step}: {error}")
         await field.mend()
-        if plan.after is not None:
+        if plan.after is not None and work is not None:
             try:
                 await plan.after(field, work, step)
             except TimeoutError as error:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import os
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 from tests.chaos.field import Field, NoEffect, log_tail
@@ -82,7 +83,7 @@ def _fill(ballast: Path) -> int:
     """Until there is no room for another byte; how much it took."""
     fd = os.open(ballast, os.O_WRONLY | os.O_CREAT)
     try:
-        taken, size = 0, 1 << 30
+        taken, size = os.fstat(fd).st_size, 1 << 30
         while size >= 4096:
             try:
                 os.posix_fallocate(fd, taken, size)
@@ -94,22 +95,27 @@ def _fill(ballast: Path) -> int:
         os.close(fd)
 
 
-async def disk_full(field: Field, step: Step) -> None:
-    """No room is left at all; then there is room again."""
-    disk = field.ground.disks[step.random().choice(field.nodes).node_id]
+@contextlib.asynccontextmanager
+async def filled(disk: LoopDisk) -> AsyncIterator[Callable[[], int]]:
+    """Take all free space. Yields a blocking function that also takes what has been freed since."""
     ballast = disk.folder / "ballast-of-chaos"
     try:
         taken = await asyncio.to_thread(_fill, ballast)
         if not taken or os.statvfs(disk.folder).f_bavail > 1024:
             raise NoEffect("there is room left")
-        await asyncio.sleep(2 * step.hold)
+        yield lambda: _fill(ballast)
     finally:
         ballast.unlink(missing_ok=True)
 
 
-async def read_only(field: Field, step: Step) -> None:
-    """The filesystem gives up and is read-only under a broker that writes."""
-    node = step.random().choice(field.nodes)
+async def disk_full(field: Field, step: Step) -> None:
+    """No room is left at all; then there is room again."""
+    async with filled(field.ground.disks[step.random().choice(field.nodes).node_id]):
+        await asyncio.sleep(2 * step.hold)
+
+
+async def make_read_only(field: Field, node: Node) -> None:
+    """Abort the file system, as the kernel does after an error. `power_on` undoes it."""
     disk = field.ground.disks[node.node_id]
     await node.ready()
     node.wanted = False
@@ -120,12 +126,18 @@ async def read_only(field: Field, step: Step) -> None:
         field.say(f"{node!r}: {error}")
     else:
         raise NoEffect("it can still be written")
+
+
+async def read_only(field: Field, step: Step) -> None:
+    """The filesystem gives up and is read-only under a broker that writes."""
+    node = step.random().choice(field.nodes)
+    await make_read_only(field, node)
     with contextlib.suppress(TimeoutError):  # whoever had nothing to write lives on, and is ended below
         await node.gone(step.hold * 4)
-    await _power_on(field, [node])
+    await power_on(field, [node])
 
 
-async def _power_on(field: Field, nodes: list[Node]) -> None:
+async def power_on(field: Field, nodes: list[Node]) -> None:
     """End what still runs, mount the disks again, start."""
     for node in nodes:
         if node.running:
@@ -154,7 +166,7 @@ async def cut_power(field: Field, nodes: list[Node], step: Step) -> None:
     except OSError:
         await asyncio.gather(*(node.kill() for node in nodes if node.running))
         await asyncio.sleep(step.hold / 2)
-        await _power_on(field, nodes)
+        await power_on(field, nodes)
     else:
         raise NoEffect("the disk still works")
 

@@ -6,6 +6,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Awaitable, Callable, Collection
+from typing import NamedTuple
 
 from flyq.model.errors import NotEnoughReplicas
 from flyq.model.ids import TopicPartition
@@ -22,10 +23,21 @@ class NoEffect(Exception):
     """The fault did not take place, or nobody can tell that it did: it is not counted."""
 
 
+class Limits(NamedTuple):
+    """An outage lasts at least `hold` seconds, during which each client operation may take `service` seconds."""
+
+    hold: float = 30.0
+    service: float = 10.0
+
+
+LIMITS = Limits()
+
+
 class Field:
     """`weak` is the one broker whose files are damaged: always a minority."""
 
-    def __init__(self, ground: Ground, weak: int) -> None:
+    def __init__(self, ground: Ground, weak: int, limits: Limits = LIMITS) -> None:
+        self.limits = limits
         self.ground = ground
         self.cluster: ProcessCluster = ground.cluster
         self.nodes: list[Node] = [*ground.cluster.nodes.values()]

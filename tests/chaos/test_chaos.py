@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.campaign import ACKNOWLEDGED_A_MINUTE, ALL, ALWAYS, Plan, campaign
+from tests.chaos.campaign import ACKNOWLEDGED_A_MINUTE, ALL, ALWAYS, HELD, QUIET, Plan, campaign
 from tests.chaos.field import Field
 from tests.chaos.ground import why_unprivileged
 from tests.chaos.nemesis import Step
@@ -29,7 +29,8 @@ async def wait_for_progress(field: Field, work: Workload, step: Step) -> None:
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_what_was_acknowledged_survives_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    plan = Plan(SEED, sorted(ALL if privileged else ALWAYS), steps=STEPS, after=wait_for_progress)
+    kinds = sorted({*(ALL if privileged else ALWAYS)} - HELD - QUIET)
+    plan = Plan(SEED, kinds, steps=STEPS, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
     effective = STEPS * 2 // 3  # Some faults find nothing to act on.

@@ -170,7 +170,7 @@ class Node:
         self.clock_file.write_text(str(seconds))
 
     def order_disk(self, what: str = "") -> None:
-        """What its disk does from now on: `slow SECONDS` a flush, `sync ERRNO`, `write ERRNO`; nothing = work."""
+        """What its disk does next: `slow SECONDS` a flush, `hang`, `sync ERRNO`, `write ERRNO`; nothing = work."""
         if what:
             new = self.disk_file.with_suffix(".new")
             new.write_text(what)

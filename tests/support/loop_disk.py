@@ -1,17 +1,20 @@
-"""A disk of its own for a test: ext4 in a file, which can be filled, made read-only, and lose its power."""
+"""A disk of its own for a test: ext4 in a file, which can be filled, made read-only, frozen, and lose its power."""
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import shutil
 import struct
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 _EXT4_IOC_SHUTDOWN = 0x8004587D
+_FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
 _FLUSH, _NO_LOG_FLUSH = 0, 2
 
 
@@ -58,6 +61,21 @@ class LoopDisk:
     def remount(self, options: str) -> None:
         """With other options, while in use."""
         subprocess.run(["mount", "-o", f"remount,{options}", str(self.folder)], check=True)
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Block every change to the file system, as `fsfreeze` does."""
+        if not os.path.ismount(self.folder):  # The call would freeze the parent file system.
+            raise OSError(f"{self.folder} is not mounted")
+        fd = os.open(self.folder, os.O_RDONLY)
+        try:
+            fcntl.ioctl(fd, _FIFREEZE, 0)
+            try:
+                yield
+            finally:
+                fcntl.ioctl(fd, _FITHAW, 0)
+        finally:
+            os.close(fd)
 
     def unmount(self) -> None:
         """Fine when it is not mounted."""

@@ -1,8 +1,9 @@
 """In a broker under test: its wall clock can be moved while it runs, its event loop stalled, and its disk broken.
 
 `time.time` and `time.time_ns` are off by the seconds in the file SHIM_CLOCK_FILE, when there is one; monotonic clocks
-are right. The file SHIM_DISK_FILE, when there is one, says what disks do: `slow SECONDS` each flush; `sync ERRNO` or
-`write ERRNO` in place of a flush or of a write to a partition's log. Who obeys a file writes a byte into FILE.seen.
+are right. The file SHIM_DISK_FILE, when there is one, says what disks do: `slow SECONDS` each flush; `hang` in each
+flush until the file is removed; `sync ERRNO` or `write ERRNO` in place of a flush or of a write to a partition's log.
+Who obeys a file writes a byte into FILE.seen.
 On SIGUSR2 the main thread does nothing for SHIM_STALL_SECONDS. The interpreter imports this before the program, or
 `warm_process` into it.
 """
@@ -67,6 +68,10 @@ def _breakable(call: Callable[..., Any], verb: str) -> Callable[..., Any]:
         if order == "slow" and verb == "sync":
             _tell(_disk)
             _sleep(float(value))
+        if order == "hang" and verb == "sync":
+            _tell(_disk)
+            while os.path.exists(_disk):
+                _sleep(0.1)
         return call(*arguments)
 
     return broken

@@ -1,0 +1,139 @@
+"""Faults that impair one broker for a long time. Service and reports are checked while the fault lasts.
+
+Each impairment is an async context manager. It raises `NoEffect`, on entry or on exit, if it was not observed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from functools import partial
+
+from tests.chaos import disks, reports
+from tests.chaos.field import RECOVERY_SECONDS, NoEffect
+from tests.chaos.quiet import expect_idle
+from tests.chaos.service import open_probe
+
+SLOW_FLUSH_SECONDS = 5.0
+_ROUND_PAUSE_SECONDS = 1.0
+
+
+@contextlib.asynccontextmanager
+async def dead(field, node):
+    """kill -9, without a restart."""
+    await node.kill()
+    yield
+
+
+@contextlib.asynccontextmanager
+async def _flushes(order, field, node):
+    seen = node.disk_file.with_name(f"{node.disk_file.name}.seen")
+    seen.unlink(missing_ok=True)
+    node.order_disk(order)
+    try:
+        yield
+    finally:
+        node.order_disk()
+    if not seen.exists():
+        raise NoEffect(f"{node!r} did not flush")
+
+
+@contextlib.asynccontextmanager
+async def full(field, node):
+    """Another program takes all free space, including what the broker frees later."""
+    async with disks.filled(field.ground.disks[node.node_id]) as refill:
+
+        async def keep_full():
+            while not done.is_set():
+                await asyncio.to_thread(refill)
+                await asyncio.sleep(0.5)
+
+        done = asyncio.Event()
+        task = asyncio.create_task(keep_full())
+        try:
+            yield
+        finally:
+            done.set()
+            await task
+
+
+@contextlib.asynccontextmanager
+async def read_only(field, node):
+    """The broker exits at its next write, and is not restarted."""
+    await disks.make_read_only(field, node)
+    yield
+    await disks.power_on(field, [node])
+
+
+@contextlib.asynccontextmanager
+async def frozen(field, node):
+    """Every change to the file system blocks in the kernel."""
+    disk = field.ground.disks[node.node_id]
+    with disk.frozen():
+        write = asyncio.ensure_future(asyncio.to_thread((disk.folder / "probe").touch))
+        yield
+        blocked = not write.done()
+    await write
+    if not blocked:
+        raise NoEffect("a write did not block")
+
+
+async def _choose(field, step, probe):
+    """The controller in half of the steps. Otherwise another voter, if possible one that coordinates a probe group."""
+    draw, controller = step.random(), await field.cluster.raft_leader()
+    others = field.cluster.others(controller)
+    coordinators = [node for node in others if node.node_id in probe.groups]
+    node = controller if draw.random() < 0.5 else draw.choice(coordinators or others)
+    roles = ["controller"] * (node is controller) + ["coordinator"] * (node.node_id in probe.groups)
+    field.say(f"impairing {node!r}: {', '.join(roles) or 'replica'}")
+    return node
+
+
+async def _serve(field, step, probe, node, *, quiet):
+    """Check service until the reports have been checked and the fault has been held long enough."""
+    end = time.monotonic() + field.limits.hold
+    if quiet:
+        await asyncio.sleep(min(2 * step.hold, field.limits.hold))
+    late = await probe.run_round(field.limits.service)
+    witness = field.cluster.others(node)[0]
+    shown = asyncio.create_task(reports.expect_shown(field, step, witness, reports.about_broker(node.node_id)))
+    try:
+        if quiet:
+            await shown
+            await expect_idle(field, f"{step}, during the fault")
+            await asyncio.sleep(max(end - time.monotonic(), 0))
+            late = late or await probe.run_round(field.limits.service)
+        while not late and (time.monotonic() < end or not shown.done()):
+            await asyncio.sleep(_ROUND_PAUSE_SECONDS)
+            late = await probe.run_round(field.limits.service)
+        for text in late:
+            field.violation(f"{step}: no service: {text}")
+        await shown
+    finally:
+        shown.cancel()
+    field.say(f"the slowest of {probe.rounds - 1} rounds of service took {probe.slowest:.1f} s")
+
+
+async def outage(impair, field, step, *, quiet=False):
+    """Impair one broker of a healthy cluster. If `quiet`, nothing is written before the fault or between two rounds."""
+    await field.calm()
+    async with open_probe(field.cluster, RECOVERY_SECONDS) as probe:
+        node = await _choose(field, step, probe)
+        async with impair(field, node):
+            await _serve(field, step, probe, node, quiet=quiet)
+        await field.calm()
+        await reports.expect_cleared(field, step, node)
+
+
+_ALWAYS = {
+    "dead": dead,
+    "slow": partial(_flushes, f"slow {SLOW_FLUSH_SECONDS}"),
+    "hung": partial(_flushes, "hang"),
+}
+_PRIVILEGED = {"full": full, "read-only": read_only, "frozen": frozen}
+
+FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _ALWAYS.items()}
+PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}
+QUIET = {f"quiet-{name}": partial(outage, _ALWAYS[name], quiet=True) for name in ("dead", "hung")}
+QUIET_PRIVILEGED = {f"quiet-{name}": partial(outage, _PRIVILEGED[name], quiet=True) for name in ("full", "frozen")}

@@ -1,0 +1,157 @@
+"""Faults after which nothing is written, and the check that a quiet cluster converges and becomes idle."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from pathlib import Path
+
+from flyq.model.errors import TopicExists, UnknownTopic
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import KIB
+from tests.chaos import reports
+from tests.chaos.field import RECOVERY_SECONDS, NoEffect
+from tests.chaos.scaling import retried
+from tests.chaos.service import repeated
+from tests.support.replica_logs import difference
+
+IDLE_CORES = 0.2
+"""An idle broker uses about a tenth of this. Load on the machine can only lower a process's share."""
+_IDLE_WINDOW_SECONDS = 1.0
+_IDLE_SECONDS = 30.0
+_CONVERGE_SECONDS = 60.0
+
+
+def _cpu_seconds(node):
+    fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+async def expect_idle(field, when):
+    """Record a violation unless all running brokers become idle."""
+    deadline = time.monotonic() + _IDLE_SECONDS
+    while True:
+        begin = time.monotonic()
+        before = {node: _cpu_seconds(node) for node in field.cluster.brokers.values() if node.running}
+        await asyncio.sleep(_IDLE_WINDOW_SECONDS)
+        used = {node: _cpu_seconds(node) - seconds for node, seconds in before.items() if node.running}
+        cores = {node: round(seconds / (time.monotonic() - begin), 2) for node, seconds in used.items()}
+        if max(cores.values()) <= IDLE_CORES:
+            field.say(f"idle at {max(cores.values())} cores")
+            return
+        if time.monotonic() > deadline:
+            field.violation(f"{when}: not idle after {_IDLE_SECONDS:g} s without writes; cores in use: {cores}")
+            return
+
+
+async def expect_converged(field, when):
+    """Record a violation unless moves finish, all replicas are in sync and identical, and the brokers become idle."""
+    cluster, deadline = field.cluster, time.monotonic() + _CONVERGE_SECONDS
+    while why := await _divergence(field):
+        if time.monotonic() > deadline:
+            field.violation(f"{when}: not converged after {_CONVERGE_SECONDS:g} s without writes: {why}")
+            break
+        await asyncio.sleep(0.2)
+    for node in cluster.brokers.values():
+        await node.ready(RECOVERY_SECONDS)
+    await expect_idle(field, when)
+
+
+async def _divergence(field):
+    partitions = await field.cluster.partitions()
+    for tp, state in partitions.items():
+        if state.leader is None or set(state.isr) != set(state.replicas):
+            return f"{tp} has leader {state.leader}, replicas {state.replicas} and ISR {state.isr}"
+    if moves := await retried(field, lambda admin: admin.list_reassignments()):
+        return f"{len(moves)} moves are in progress"
+    datas = {number: node.data for number, node in field.cluster.brokers.items()}
+    return difference(datas, {str(tp): state.replicas for tp, state in partitions.items()})
+
+
+async def _create(field, step, replication_factor):
+    """Create a topic with a partition for each broker."""
+    await field.calm()
+    topic, count = f"{step.kind}-{step.number}", len(field.cluster.brokers)
+    spec = {topic: {"num_partitions": count, "replication_factor": replication_factor}}
+    await retried(field, lambda admin: repeated(lambda: admin.create_topics(spec), TopicExists))
+    return [TopicPartition(topic, number) for number in range(count)]
+
+
+async def _write(field, tps, size):
+    """Write three batches to each partition."""
+    async with (await field.cluster.client()).producer() as producer:
+        for _ in range(3):
+            sends = [producer.send_and_wait(tp.topic, os.urandom(size), partition=tp.partition) for tp in tps]
+            await asyncio.gather(*sends)
+
+
+async def _empty(field, tps):
+    starts = await retried(field, lambda admin: admin.delete_records(dict.fromkeys(tps, -1)))
+    if not all(starts.values()):
+        raise NoEffect(f"no records were deleted: {starts}")
+
+
+async def _delete(field, tps):
+    await retried(field, lambda admin: repeated(lambda: admin.delete_topics([tps[0].topic]), UnknownTopic))
+
+
+async def emptied_log(field, step):
+    """All records are deleted while a replica that lacks some of them is down."""
+    tps, node = await _create(field, step, 3), step.random().choice(field.nodes)
+    await _write(field, tps, KIB)
+    await node.kill()
+    await _write(field, tps, KIB)
+    await _empty(field, tps)
+    await node.launch()
+    await node.ready(RECOVERY_SECONDS)
+    await expect_converged(field, str(step))
+    await _delete(field, tps)
+
+
+async def emptied_move(field, step):
+    """All records are deleted while a throttled move copies them."""
+    tps = await _create(field, step, 1)
+    await _write(field, tps, 300 * KIB)
+    plan = await retried(field, lambda admin: admin.plan_reassignments([tps[0].topic], replication_factor=3))
+    await retried(field, lambda admin: admin.reassign_partitions(plan, throttle=200 * KIB))
+    await asyncio.sleep(step.hold)
+    moving = await retried(field, lambda admin: admin.list_reassignments([tps[0].topic]))
+    await _empty(field, tps)
+    await expect_converged(field, str(step))
+    await _delete(field, tps)
+    if not moving:
+        raise NoEffect("the moves had finished")
+
+
+async def lost_replica(field, step):
+    """A sole replica is wiped. The loss is reported, also after a restart, until it is acknowledged."""
+    tps, node = await _create(field, step, 1), field.weak
+    await _write(field, tps, KIB)
+    partitions = await field.cluster.partitions()
+    lost = [tp for tp in tps if [*partitions[tp].replicas] == [node.node_id]]
+    if not lost:
+        await _delete(field, tps)
+        raise NoEffect(f"{node!r} has no partition of the topic")
+    await node.kill()
+    node.wipe()
+    await node.launch()
+    await field.calm()
+    ends = await retried(field, lambda admin: admin.list_offsets(dict.fromkeys(lost, "latest")))
+    if ends[lost[0]].offset:
+        raise NoEffect(f"{lost[0]} still has records")
+    await _write(field, lost, KIB)
+    await node.kill()
+    await node.launch()
+    await field.calm()
+    witness, selects = field.cluster.others(node)[0], reports.about_loss(lost[0])
+    await reports.expect_shown(field, step, witness, selects)
+    code, _, errors = await reports.command(field.cluster, "admin", "partitions", "acknowledge-loss", "--all")
+    if code:
+        field.violation(f"{step}: acknowledge-loss exited with {code}: {errors[-300:]}")
+    else:
+        await reports.expect_cleared(field, step, witness, selects)
+    await _delete(field, tps)
+
+
+FAULTS = {"emptied-log": emptied_log, "emptied-move": emptied_move, "lost-replica": lost_replica}

@@ -1,0 +1,184 @@
+"""The report check: `health`, `doctor`, the metrics and the dashboard show a known problem, and clear afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import sys
+import time
+from typing import NamedTuple
+
+from flyq.model import reasons
+from tests.support.commands import environment
+
+DATA_LOSS = "data-loss"
+SHOW_SECONDS = 30.0
+CLEAR_SECONDS = 90.0
+UNRELATED = frozenset({
+    # The test's setup and load.
+    reasons.PLAIN_TEXT, reasons.FILESYSTEM, reasons.RISKY_CONFIG, reasons.LOOP_LAG, reasons.CONSUMER_LAG,
+    # Earlier faults can leave these behind.
+    reasons.SLOW_FSYNC, reasons.QUARANTINED, reasons.DAMAGED_DATA, reasons.COMPACTION, DATA_LOSS,
+})  # fmt: skip
+"""Codes that neither show an impaired broker nor have to clear after it has recovered."""
+_GAUGES = {
+    "flyq_partitions_leaderless": reasons.LEADERLESS,
+    "flyq_partitions_under_min_isr": reasons.UNDER_MIN_ISR,
+    "flyq_partitions_under_replicated": reasons.UNDER_REPLICATED,
+}
+_HTTP_SECONDS = 30.0
+
+
+class Problem(NamedTuple):
+    """A reported problem. `text` names the broker or partition."""
+
+    code: str
+    text: str
+
+
+class NoReport(Exception):
+    """A command or route gave no usable response."""
+
+
+async def command(cluster, *arguments):
+    """Run the CLI against the cluster. Returns the exit code, output and errors."""
+    env = environment(FLYQ_BOOTSTRAP_SERVERS=cluster.bootstrap)
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "flyq", *arguments, stdin=asyncio.subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=env
+    )
+    try:
+        out, err = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    return process.returncode, out.decode(), err.decode()
+
+
+async def _document(cluster, *arguments):
+    code, out, err = await command(cluster, *arguments, "--format", "json")
+    if code not in (0, 10) or (document := json.loads(out))["healthy"] != (code == 0):
+        raise NoReport(f"exit code {code}: {err[-300:]}")
+    return document
+
+
+async def _get(node, path):
+    status, body = await node.get(path, _HTTP_SECONDS)
+    if status != 200:
+        raise NoReport(f"{path} of {node!r}: {status} {body[:300]}")
+    return json.loads(body)
+
+
+def _health_problems(document):
+    rows = [] if document["healthy"] else document["reasons"]
+    return [Problem(row["code"], row["what"]) for row in rows]
+
+
+async def _health(cluster, node):
+    return _health_problems(await _document(cluster, "admin", "cluster", "health"))
+
+
+async def _http_health(cluster, node):
+    return _health_problems(await _get(node, "/v1/cluster/health"))
+
+
+async def _dashboard(cluster, node):
+    return _health_problems(await _get(node, "/v1/cluster/health?lag=1"))
+
+
+async def _doctor(cluster, node):
+    rows = (await _document(cluster, "doctor"))["findings"]
+    wrong = [row for row in rows if row["severity"] in ("error", "warning")]
+    return [Problem(row["code"], f"{row['what']}: {row['seen']}") for row in wrong]
+
+
+def metric_problems(broker, text):
+    """The problems that one broker's metrics show."""
+    values = {name: float(value) for name, value in re.findall(r"^(flyq_\S+) (\S+)$", text, re.MULTILINE)}
+    found = []
+    for name, value in values.items():
+        if value and (code := re.fullmatch(r'flyq_health_problems\{code="(.+)"\}', name)):
+            found.append(Problem(code[1], f"broker {broker}"))
+        elif value and name in _GAUGES:
+            found.append(Problem(_GAUGES[name], name))
+    if values.get("flyq_cluster_brokers", 0) < values.get("flyq_cluster_brokers_configured", 0):
+        found.append(Problem(reasons.BROKER_FENCED, "flyq_cluster_brokers"))
+    return found
+
+
+async def _metrics(cluster, node):
+    nodes = [*cluster.brokers.values()]
+    responses = await asyncio.gather(*(each.get("/metrics", 10.0) for each in nodes))
+    found = []
+    for each, (status, text) in zip(nodes, responses, strict=True):
+        if status == 200:
+            found += metric_problems(each.node_id, text)
+        elif each.running:  # Prometheus shows this as `up == 0`. For a dead broker, the others' metrics must show it.
+            found.append(Problem(reasons.BROKER_UNREACHABLE, f"broker {each.node_id}"))
+    return found
+
+
+SOURCES = {
+    "health": _health,
+    "HTTP health": _http_health,
+    "doctor": _doctor,
+    "metrics": _metrics,
+    "dashboard": _dashboard,
+}
+
+
+def about_broker(broker):
+    """Select the problems that show that this broker is impaired."""
+    name = re.compile(rf"broker {broker}\b|flyq_cluster_brokers$")
+    return lambda problem: problem.code not in UNRELATED and bool(name.match(problem.text))
+
+
+def about_loss(tp):
+    """Select the problems that show that this partition lost records. Metrics do not name the partition."""
+    name = re.compile(rf"(?<![\w.-]){re.escape(str(tp))}\b|^broker \d+$|^flyq_")
+    return lambda problem: problem.code == DATA_LOSS and bool(name.search(problem.text))
+
+
+def about_availability(problem):
+    """Select the problems that a recovered cluster must not report."""
+    return problem.code not in UNRELATED
+
+
+async def wrong_reports(cluster, node, selects, *, shown, patience, sources=SOURCES):
+    """Poll each source until it has a selected problem, or none if not `shown`. Returns a line for each that did not.
+
+    HTTP requests go to `node`.
+    """
+    deadline = time.monotonic() + patience
+
+    async def poll(name, read):
+        while True:
+            try:
+                problems = await read(cluster, node)
+            except NoReport as error:
+                wrong = f"{name} failed: {error}"
+            else:
+                selected = [*filter(selects, problems)]
+                if bool(selected) == shown:
+                    return None
+                codes = sorted({problem.code for problem in problems})
+                wrong = f"{name} does not show it, only {codes}" if shown else f"{name} still shows {selected[:3]}"
+            if time.monotonic() > deadline:
+                return wrong
+            await asyncio.sleep(1.0)
+
+    return [*filter(None, await asyncio.gather(*(poll(name, read) for name, read in sources.items())))]
+
+
+async def expect_shown(field, step, node, selects):
+    """Record a violation for each source that does not show the problem."""
+    for text in await wrong_reports(field.cluster, node, selects, shown=True, patience=SHOW_SECONDS):
+        field.violation(f"{step}: {text}")
+
+
+async def expect_cleared(field, step, node, selects=about_availability):
+    """Record a violation for each source that keeps showing a problem."""
+    for text in await wrong_reports(field.cluster, node, selects, shown=False, patience=CLEAR_SECONDS):
+        field.violation(f"{step}, afterwards: {text}")
