@@ -67,6 +67,7 @@ async def campaign(folder: Path, plan: Plan, *, privileged: bool) -> Outcome:
             outcome = await _under_load(field, loaded)
         if without_load.kinds and not (loaded.kinds and field.violations):  # Keep the data as the violation left it.
             field.say("no workload from now on")
+            await scaling.retried(field, lambda admin: admin.create_topics(["idle"], raise_errors=False))
             outcome.faults.update(await _faults(field, None, without_load))
             await quiet.expect_converged(field, "at the end")
         _ended_by_themselves(field)

@@ -45,10 +45,13 @@ async def expect_idle(field, when):
             return
 
 
-async def expect_converged(field, when):
-    """Record a violation unless moves finish, all replicas are in sync and identical, and the brokers become idle."""
+async def expect_converged(field, when, emptied=None):
+    """Record a violation unless moves finish, all replicas are in sync and identical, and the brokers become idle.
+
+    For an `emptied` topic, offsets are compared instead: its segments may still hold deleted records.
+    """
     cluster, deadline = field.cluster, time.monotonic() + _CONVERGE_SECONDS
-    while why := await _divergence(field):
+    while why := await _divergence(field, emptied):
         if time.monotonic() > deadline:
             field.violation(f"{when}: not converged after {_CONVERGE_SECONDS:g} s without writes: {why}")
             break
@@ -58,13 +61,18 @@ async def expect_converged(field, when):
     await expect_idle(field, when)
 
 
-async def _divergence(field):
+async def _divergence(field, emptied):
     partitions = await field.cluster.partitions()
     for tp, state in partitions.items():
         if state.leader is None or set(state.isr) != set(state.replicas):
             return f"{tp} has leader {state.leader}, replicas {state.replicas} and ISR {state.isr}"
     if moves := await retried(field, lambda admin: admin.list_reassignments()):
         return f"{len(moves)} moves are in progress"
+    if emptied:
+        logs = await retried(field, lambda admin: admin.describe_logs([emptied]))
+        ranges = {(each.log.partition, each.log.log_start_offset, each.log.log_end_offset) for each in logs}
+        same = len(ranges) == len({partition for partition, _, _ in ranges})
+        return "" if same else f"replicas of {emptied} differ in (partition, start, end): {sorted(ranges)}"
     datas = {number: node.data for number, node in field.cluster.brokers.items()}
     return difference(datas, {str(tp): state.replicas for tp, state in partitions.items()})
 
@@ -105,7 +113,7 @@ async def emptied_log(field, step):
     await _empty(field, tps)
     await node.launch()
     await node.ready(RECOVERY_SECONDS)
-    await expect_converged(field, str(step))
+    await expect_converged(field, str(step), tps[0].topic)
     await _delete(field, tps)
 
 
@@ -118,7 +126,7 @@ async def emptied_move(field, step):
     await asyncio.sleep(step.hold)
     moving = await retried(field, lambda admin: admin.list_reassignments([tps[0].topic]))
     await _empty(field, tps)
-    await expect_converged(field, str(step))
+    await expect_converged(field, str(step), tps[0].topic)
     await _delete(field, tps)
     if not moving:
         raise NoEffect("the moves had finished")
