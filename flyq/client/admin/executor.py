@@ -12,10 +12,12 @@ from flyq.client.cluster.connection import Connection
 from flyq.model.errors import (
     BrokerUnreachable,
     FlyqError,
+    OutcomeUnknown,
+    RequestTimedOut,
     UnknownApi,
 )
 from flyq.model.messages import core as m
-from flyq.protocol.apis import Api
+from flyq.protocol.apis import METADATA, Api
 
 T = TypeVar("T")
 R = TypeVar("R", bound=m.Message)
@@ -49,10 +51,38 @@ class RequestExecutor:
         """
         connection = await self._controller()
         seconds = timeout_ms / 1000 + GRACE_SECONDS
+        broker = connection.hello.broker_id
+        sending = asyncio.ensure_future(self.cluster.request(connection, api, request, response, timeout=seconds))
+        watching = asyncio.ensure_future(self._wait_until_hung(connection))
         try:
-            return (await self.cluster.request(connection, api, request, response, timeout=seconds))[0]
+            await asyncio.wait((sending, watching), return_when=asyncio.FIRST_COMPLETED)
+            if not sending.done():
+                watching.result()
+                raise OutcomeUnknown(
+                    f"broker {broker} stopped responding during {api.name}; the change may have taken effect"
+                )
+            return sending.result()[0]
         except UnknownApi:
-            raise UnknownApi(f"broker {connection.hello.broker_id} does not support {api.name}; upgrade it") from None
+            raise UnknownApi(f"broker {broker} does not support {api.name}; upgrade it") from None
+        finally:
+            sending.cancel()
+            watching.cancel()
+
+    async def _wait_until_hung(self, connection: Connection) -> None:
+        """Return once the broker ignores a metadata request while the cluster has another controller."""
+        broker = connection.hello.broker_id
+        while True:
+            await asyncio.sleep(_QUIET_SECONDS)
+            if len(self.cluster.cache.brokers) < 2:
+                continue
+            received = connection.last_received
+            with contextlib.suppress(FlyqError):
+                try:
+                    await self.send(connection, METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
+                except RequestTimedOut:
+                    await self.cluster.refresh((), avoid=(broker,))
+                    if connection.last_received == received and self.cluster.cache.controller not in (None, broker):
+                        return
 
     async def _controller(self) -> Connection:
         self.cluster.check_open()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq import TopicPartition
+from flyq.model.errors import OutcomeUnknown
 from tests.support.cluster import ProcessCluster
 
 PARTITIONS = 3
@@ -51,6 +52,19 @@ async def test_a_quiet_client_does_not_send_changes_to_a_frozen_controller(clust
     victim.pause()
     try:
         await cluster.raft_leader(but=[victim])
+        assert (await client.admin.create_topics({"after": {}}))["after"].topic_id > 0
+    finally:
+        victim.resume()
+
+
+async def test_a_change_in_flight_to_a_frozen_controller_ends_as_unknown(cluster: ProcessCluster) -> None:
+    client = await cluster.client()
+    victim = await cluster.raft_leader()
+    await client.admin.create_topics({"before": {}})
+    victim.pause()
+    try:
+        with pytest.raises(OutcomeUnknown, match=f"broker {victim.node_id} stopped responding"):
+            await client.admin.create_topics({"lost": {}})
         assert (await client.admin.create_topics({"after": {}}))["after"].topic_id > 0
     finally:
         victim.resume()
