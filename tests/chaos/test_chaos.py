@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.campaign import ACKNOWLEDGED_A_MINUTE, ALL, ALWAYS, HELD, QUIET, Plan, campaign
-from tests.chaos.field import Field
+from tests.chaos.field import Field, Limits
 from tests.chaos.ground import why_unprivileged
 from tests.chaos.nemesis import Step
 from tests.chaos.workload import Workload
@@ -37,3 +37,13 @@ async def test_what_was_acknowledged_survives_chaos(tmp_path: Path) -> None:
     assert outcome.faults.total() >= effective
     assert len(outcome.faults) >= min(KINDS, effective)
     assert outcome.acknowledged >= ACKNOWLEDGED_PER_STEP * STEPS
+
+
+@pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
+async def test_an_impaired_cluster_serves_reports_and_converges(tmp_path: Path) -> None:
+    privileged = not why_unprivileged()
+    kinds = ["emptied-log", "emptied-move", "quiet-full" if privileged else "quiet-dead"]
+    plan = Plan(SEED, kinds, steps=len(kinds), limits=Limits(hold=0, service=25))
+    outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
+    assert not outcome.violations
+    assert sorted(outcome.faults) == sorted(kinds)
