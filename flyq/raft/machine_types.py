@@ -58,6 +58,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Less than `election_min_ms`: clocks need not tick alike (RF10)."""
     writer_stall_ms: int = 2000
     rejoin_ask_ms: int = 200
+    founding_wait_ms: int = 5000
+    """How long the first election waits for absent voters: time to connect, and one election timeout (RF22)."""
     stall_grace_ms: int = 200
     """After its own stall a node hears others for so long before it judges them (RF10)."""
     max_command_bytes: int = MAX_COMMAND_BYTES
@@ -109,6 +111,8 @@ class LoadedState(msgspec.Struct, frozen=True):
     commit: int = 0
     full: bool = True
     loss_accepted: bool = False
+    new: bool = False
+    """The files are as `cluster init` or `cluster grow` wrote them (RF22)."""
 
 
 # -- events: what happens to the machine ----------------------------------------------------------------------

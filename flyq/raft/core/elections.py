@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from flyq.raft.core.founding import Founding
 from flyq.raft.core.library import Library
 from flyq.raft.core.peers import Peers
 from flyq.raft.core.persistent_state import PersistentState
@@ -19,6 +20,7 @@ class Election:
     ) -> None:
         self._config, self._state, self._peers, self._library = state.config, state, peers, library
         self._random = random
+        self.founding = Founding(state)
         self.role = Role.FOLLOWER
         self.leader: int | None = None
         self.round = 0
@@ -84,9 +86,11 @@ class Election:
         # Defect disruptive-vote: any candidate deposes a live leader, whose lease may still be valid.
         if not leader_active or (request.transfer and not request.pre):
             if state.full:
-                granted = self._library.grants_vote(peer, request)
+                granted = self.founding.may_vote(peer, request) and self._library.grants_vote(peer, request)
             elif request.term > term and not request.pre:
                 self._library.set_term(request.term, None)
+        if granted and request.pre:
+            self.founding.on_pre_vote_granted(peer, request)
         voted = granted and not request.pre
         if state.term != term:
             self.step_down(now)
@@ -111,7 +115,7 @@ class Election:
             # Defect no-prevote: an isolated node keeps raising its term, and deposes the leader when it returns.
             self._library.step_down()
             self._start_round(Role.PRE_CANDIDATE, (self._state.log.last_index, self._state.log.last_term))
-            self._count_pre_vote(self._config.node_id)
+            self._count_pre_vote(self._config.node_id, now)
 
     def on_timeout_now(self, peer: int, term: int) -> None:
         """Campaign without a PreVote, if the library accepts the request as the current leader's."""
@@ -132,19 +136,19 @@ class Election:
         if self.role is Role.CANDIDATE and self._request is not None:
             self._peers.send(peer, self._request)
 
-    def on_vote_reply(self, peer: int, response: VoteReply) -> None:
+    def on_vote_reply(self, peer: int, response: VoteReply, now: int) -> None:
         """Count a vote granted in the current round."""
         if not response.granted or response.round != self.round:
             return
         if response.pre and self.role is Role.PRE_CANDIDATE:
-            self._count_pre_vote(peer)
+            self._count_pre_vote(peer, now)
         elif not response.pre and self.role is Role.CANDIDATE and response.term == self._state.term:
             self._library.count_vote(peer, response.term)
             self._check_won()
 
-    def _count_pre_vote(self, node: int) -> None:
+    def _count_pre_vote(self, node: int, now: int) -> None:
         self._pre_votes.add(node)
-        if len(self._pre_votes) >= self._peers.majority:
+        if len(self._pre_votes) >= self._peers.majority and self.founding.may_campaign(len(self._pre_votes), now):
             self._start_round(Role.CANDIDATE, self._library.campaign())
 
     def on_term_durable(self, now: int) -> None:

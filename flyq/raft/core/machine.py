@@ -57,6 +57,7 @@ class Machine:
         self._election = Election(state, self._peers, self._library, now, random)
         self._follower = Follower(state, self._peers, self._library)
         self._leader: Leader | None = None
+        self._loss_accepted = boot.loss_accepted
         self._rejoin = None if boot.full or config.observer else self._new_rejoin(loss_accepted=boot.loss_accepted)
         if config.observer and not boot.full:  # nothing relied on what it may have lost
             state.set_marker(True)
@@ -157,8 +158,11 @@ class Machine:
 
     def _on_message(self, peer: int, message: messages.Message, now: int) -> None:
         state, election = self._state, self._election
+        if election.founding.missed(message):
+            self._begin_rejoin(now)
         # Defect response-term-ignored: a higher term in a response does not make a node step down.
-        if message.term > state.term and not isinstance(message, _TERM_NOT_ADOPTED):
+        # A new node keeps its term until it votes, so that it is still new after a restart (RF22).
+        if message.term > state.term and not isinstance(message, _TERM_NOT_ADOPTED) and not state.new:
             election.set_term(message.term, None, now)
             self._apply_transitions()
         if isinstance(message, (messages.AppendReply, messages.SnapshotReply)):
@@ -170,7 +174,7 @@ class Machine:
             active = election.heard_leader(now) if self._leader is None else not self._leader.transferring
             election.on_vote_request(peer, message, now, leader_active=active)
         elif isinstance(message, messages.VoteReply):
-            election.on_vote_reply(peer, message)
+            election.on_vote_reply(peer, message, now)
         elif isinstance(message, messages.TimeoutNow):
             election.on_timeout_now(peer, message.term)
         elif isinstance(message, messages.TermQuery):
@@ -179,10 +183,13 @@ class Machine:
         elif isinstance(message, messages.TermReply) and self._rejoin is not None:
             self._rejoin.on_term_reply(peer, message, now)
         elif isinstance(message, messages.RejoinDemand) and self._rejoin is None:
-            if election.role is not Role.FOLLOWER:
-                election.step_down(now)
-            state.set_marker(False)
-            self._rejoin = self._new_rejoin(loss_accepted=False)
+            self._begin_rejoin(now)
+
+    def _begin_rejoin(self, now: int) -> None:
+        if self._election.role is not Role.FOLLOWER:
+            self._election.step_down(now)
+        self._rejoin = self._new_rejoin(loss_accepted=self._loss_accepted and self._state.new)
+        self._state.set_marker(False)
 
     def _on_leader_message(self, peer: int, message: messages.Append | messages.SnapshotChunk, now: int) -> None:
         if message.term == self._state.term:

@@ -31,6 +31,8 @@ class PersistentState:
         self.term, self.vote = boot.term, boot.vote
         self.full = boot.full
         """False while the node rejoins."""
+        self.new = boot.new and not config.observer
+        """True until the node first votes or begins to rejoin (RF22)."""
         self.snapshot = boot.snapshot
         base = boot.snapshot or SnapshotData(0, 0, b"")
         self.log = RaftLog(base.index, base.term, boot.entries)
@@ -56,7 +58,7 @@ class PersistentState:
         self.vote_seq = self._queue(StoreTerm(self._seq + 1, self.generation, term, vote))
         if term != self.term:
             self.term_seq = self.vote_seq
-        self.term, self.vote = term, vote
+        self.term, self.vote, self.new = term, vote, False
 
     def term_pending(self) -> bool:
         """Whether the current term or vote is not durable yet."""
@@ -111,6 +113,7 @@ class PersistentState:
     def set_marker(self, full: bool) -> int:
         """Write or remove the membership marker, and return the step's number. Only removal takes effect at once."""
         self.full &= full
+        self.new = False
         return self._queue(SetMarker(self._seq + 1, self.generation, full))
 
     def _is_newer(self, index: int) -> bool:

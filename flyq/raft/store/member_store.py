@@ -1,6 +1,6 @@
 """Execute a cluster member's Raft steps on its files (RF2 to RF5, RF18).
 
-    <data>/raft/marker  term  snapshot  journal  hints
+    <data>/raft/marker  term  snapshot  journal  hints  copied
 
 Extends `store` with a term file and journal truncation. A node without a marker must rejoin, whatever other files
 exist. The threading and error rules of `store` apply.
@@ -33,6 +33,8 @@ from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term
 
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
 """An operator makes it (docs/runbook.md, no-controller). It counts for one start."""
+COPIED_FILE = "copied"
+"""The term file as `cluster grow` wrote it. While the two are equal, the node has not voted (RF22)."""
 
 
 class MemberStore(RaftStore):
@@ -50,6 +52,7 @@ class MemberStore(RaftStore):
     ) -> None:
         super().__init__(fs, folder, cluster_id, node_id, random_bytes=random_bytes)
         self._term_path = f"{folder}/term"
+        self._copied_path = f"{folder}/{COPIED_FILE}"
         self._whole_files.append(self._term_path)
         self._has_peers = has_peers
 
@@ -84,7 +87,13 @@ class MemberStore(RaftStore):
             hint = self._hints.load() if full else 0  # a rejoining node need not have what was committed
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
-            return LoadedState(state.term, state.vote, snapshot, entries, hint, full, loss_accepted and not full)
+            new = full and (state.term == 0 or self._is_unused_copy())
+            loss_accepted &= new or not full
+            return LoadedState(state.term, state.vote, snapshot, entries, hint, full, loss_accepted, new)
+
+    def _is_unused_copy(self) -> bool:
+        fs = self._fs
+        return fs.exists(self._copied_path) and fs.read_bytes(self._copied_path) == fs.read_bytes(self._term_path)
 
     def _take_acceptance(self) -> bool:
         """The file goes before it has any effect: what was accepted once must not hold for another accident."""

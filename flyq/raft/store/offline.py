@@ -6,7 +6,7 @@ from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.limits import MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.journal_format import KIND_COMMAND, Entry, scan
 from flyq.raft.store.marker import Marker, encode_marker
-from flyq.raft.store.member_store import MemberStore
+from flyq.raft.store.member_store import COPIED_FILE, MemberStore
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot
 from flyq.raft.store.store import STANDALONE_FILE, STANDALONE_TERM, StandaloneStore
 from flyq.raft.store.term_file import TermVote, decode_term, encode_term
@@ -53,6 +53,11 @@ def require_rejoin(fs: FileSystem, directory: str) -> None:
     if fs.exists(directory):
         fs.unlink(f"{directory}/marker")
         fs.sync_dir(directory)
+
+
+def mark_copied(fs: FileSystem, directory: str) -> None:
+    """Record that the node has not run since `copy_member` (RF22)."""
+    write_durably(fs, f"{directory}/{COPIED_FILE}", fs.read_bytes(f"{directory}/term"))
 
 
 def copy_member(fs: FileSystem, source: str, owner: Marker, target: str, node_id: int) -> None:

@@ -351,7 +351,7 @@ class Cluster:
         node.take_group()
         delay = self.world.fsync if not self.calm else 2 * MS
         if self.now < node.slow_until:
-            delay = 600 * MS
+            delay = node.slow_write
         delay = int(delay * (0.5 + self.rng.random()))
         done = max(self.now, node.writer_stuck_until) + delay
         self.at(done, "written", node, node.life)

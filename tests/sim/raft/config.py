@@ -23,6 +23,7 @@ FAULTS = {
     "stuck_disk": 1.0,
     "failing_disk": 1.0,
     "wipe": 1.5,
+    "reinstall": 1.5,
     "transfer": 1.5,
     "storm": 2.0,
 }

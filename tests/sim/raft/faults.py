@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 
 from flyq.raft.machine_types import TransferRequest
+from tests.sim.raft.checks import demand
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, SECOND
 from tests.sim.raft.node import FOLDER, Node
@@ -25,6 +26,30 @@ class FaultyCluster(Cluster):
         self.note("fault", kind)
         self.count(kind)
         getattr(self, f"do_{kind}")()
+
+    def check_service(self) -> None:
+        """After `heal`: while one voter's disk is impaired for 30 s, commits never pause for 10 s.
+
+        A full disk is the same to the machine as a hung one: the write waits for space.
+        """
+        for each in self.nodes:
+            each.fs.heal()  # the others are unimpaired
+        leader = next(n for n in self.voters if n.machine is not None and n.machine.has_lease(n.clock(self.now)))
+        node = self.rng.choice((leader, self.rng.choice(self.voters)))
+        until = self.now + 30 * SECOND
+        if self.rng.random() < 0.5:
+            node.writer_stuck_until = until
+        else:
+            node.slow_until, node.slow_write = until, self.rng.choice((1, 2, 5)) * SECOND
+        self.note("impaired", node.number, node.writer_stuck_until, node.slow_until)
+        self.count("service checks")
+        self.world.propose_every = 300 * MS
+        count, committed_at = len(self.checker.acknowledged), self.now
+        while self.now < until:
+            self.run_for(100)
+            if len(self.checker.acknowledged) > count:
+                count, committed_at = len(self.checker.acknowledged), self.now
+            demand(self.now - committed_at < 10 * SECOND, f"no commit for 10 s while node {node.number} is impaired")
 
     def _any(self) -> Node:
         """A node; the leader more often than others."""
@@ -109,10 +134,34 @@ class FaultyCluster(Cluster):
 
     def do_wipe(self) -> None:
         """A disk is replaced by an empty one; as many as the rules can bear (RF18)."""
-        lost = sum(not n.full_on_disk for n in self.voters)
         node = self._any()
-        if not node.full_on_disk or (node in self.voters and lost + 1 > (len(self.voters) - 1) // 2):
-            return
+        if node.full_on_disk and self._may_lose(node):
+            self._lose_disk(node)
+
+    def do_reinstall(self) -> None:
+        """A disk is replaced by the directory that `cluster init` wrote, sometimes during a blackout (RF22)."""
+        node = self._any()
+        # A majority of empty logs cannot be told from a new cluster.
+        empty = sum(n is node or not (n.disk.base or n.disk.terms) for n in self.voters)
+        if node in self.voters and self._may_lose(node) and empty < self.checker.majority:
+            if self.rng.random() < 0.5:
+                self.do_blackout()
+            self.reinstall(node)
+
+    def reinstall(self, node: Node) -> None:
+        self._lose_disk(node)
+        self.count("reinstalled")
+        node.fs.heal()  # they belonged to the old disk
+        node.initialise()
+        node.full_on_disk, node.interrupted = True, []
+        node.incarnation = self.rng.choice((0, node.incarnation))  # RF19 does not always notice
+
+    def _may_lose(self, node: Node) -> bool:
+        """A voter that has not voted yet may still have to rejoin, so it counts as lost."""
+        lost = sum(n is node or not n.full_on_disk or not n.disk.term or n.is_leaving() for n in self.voters)
+        return node not in self.voters or lost < self.checker.majority
+
+    def _lose_disk(self, node: Node) -> None:
         if node.machine is not None:
             self.stop(node, power=False)
         self.note("wiped", node.number)

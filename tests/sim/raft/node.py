@@ -22,6 +22,7 @@ from flyq.raft.machine_types import (
 )
 from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Disk
+from tests.sim.raft.config import MS
 from tests.sim.raft.machine_model import Chain
 from tests.support.sim_filesystem import SimFileSystem
 
@@ -53,6 +54,7 @@ class Node:
         self.interrupted: list[Step] = []
         self.writer_stuck_until = 0
         self.slow_until = 0
+        self.slow_write = 600 * MS
         self.paused_until = 0
         self.inbox: list[Event] = []
         self.tick_at: int | None = None
@@ -173,6 +175,11 @@ class Node:
             return None
         self.snapshot_asked = self.chain.index
         return SnapshotTaken(self.chain.index, self.chain.snapshot())
+
+    def is_leaving(self) -> bool:
+        """Whether the marker is being removed, or was when the process ended."""
+        steps = (*self.steps, *self.writing, *self.interrupted)
+        return any(isinstance(step, SetMarker) and not step.full for step in steps)
 
     def is_saving(self) -> bool:
         return any(isinstance(step, SaveSnapshot) for step in (*self.steps, *self.writing))

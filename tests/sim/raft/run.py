@@ -30,6 +30,8 @@ def run_seed(
         for _ in range(steps):
             cluster.step()
         cluster.heal()
+        if seed % 5 == 0:
+            cluster.check_service()
     except Exception as error:
         story = "\n".join([*(str(event) for event in list(cluster.trace)[-60:]), cluster.describe()])
         raise AssertionError(

@@ -15,6 +15,7 @@ from flyq.app.grow import Growth
 from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
 from flyq.app.peers import PeerCertificateCheck
 from flyq.broker.cluster.voter_check import VoterCheck, stored_image
+from flyq.broker.directory_lock import note_first_start
 from flyq.host import os_filesystem
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel, encode_command
@@ -148,6 +149,25 @@ def test_an_interruption_at_any_step_is_safe_and_can_be_resumed(tmp_path: Path, 
             break
         shutil.rmtree(root)
     assert step > 40
+
+
+@pytest.mark.parametrize("standalone", [True, False])
+def test_a_copied_log_is_new_until_its_broker_votes(tmp_path: Path, standalone: bool) -> None:
+    def starts_as_new(broker: int, then: StoreTerm | None = None) -> bool:
+        note_first_start(FS, f"{tmp_path}/{broker}/data", "c", broker)
+        write_directory_meta(FS, f"{tmp_path}/{broker}/data", "c", broker)
+        store = MemberStore(FS, f"{tmp_path}/{broker}/data/raft", "c", broker)
+        new = store.load_member().new
+        if then is not None:
+            store.execute(then)
+        store.close()
+        return new
+
+    stopped_cluster(tmp_path, 1, standalone=standalone)
+    grow(tmp_path, [1, 2, 3])
+    assert [starts_as_new(broker) for broker in (1, 2, 3)] == [False, True, True]
+    assert starts_as_new(2, then=StoreTerm(1, 0, 2, 1))
+    assert not starts_as_new(2)
 
 
 def test_a_finished_run_does_not_create_a_voter_twice(tmp_path: Path) -> None:

@@ -84,7 +84,7 @@ def image(boot: LoadedState) -> tuple[object, ...]:
 
 
 def test_a_new_member_is_full_and_empty() -> None:
-    assert opened(initialised())[1] == LoadedState()
+    assert opened(initialised())[1] == LoadedState(new=True)
 
 
 def test_cluster_init_is_done_once() -> None:
@@ -105,7 +105,7 @@ def test_cluster_init_can_be_repeated_after_a_kill_at_any_step() -> None:
         fs.crash_at(None)
         if not fs.exists(f"{FOLDER}/marker"):
             new(fs).initialise()
-        assert opened(fs)[1] == LoadedState()
+        assert opened(fs)[1] == LoadedState(new=True)
 
 
 @pytest.mark.parametrize("power", [True, False])
@@ -330,6 +330,7 @@ def test_without_a_marker_a_node_rejoins_with_what_it_has(also: list[str]) -> No
 
 def test_an_operators_acceptance_of_loss_counts_for_one_start_and_only_in_a_rejoin() -> None:
     wiped, member = SimFileSystem(1), initialised()
+    opened(member)[0].execute(StoreTerm(1, 0, 1, 2))
     wiped.make_dirs(FOLDER)
     for fs in (wiped, member):
         fs.open_append(f"{FOLDER}/{ACCEPT_LOSS_FILE}").close()

@@ -1,0 +1,45 @@
+"""The first election of a node whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
+
+Such a directory may be a copy, installed after the node that ran from the original has voted and stored entries.
+"""
+
+from __future__ import annotations
+
+from flyq.raft.core.persistent_state import PersistentState
+from flyq.raft.machine_types import MS
+from flyq.raft.messages import Append, Message, SnapshotChunk, VoteRequest
+
+
+class Founding:
+    """Restricts the node while `state.new`. Its first vote ends that state, and so does a rejoin."""
+
+    def __init__(self, state: PersistentState) -> None:
+        self._state = state
+        self._pre_voted: dict[int, int] = {}  # by candidate, the last round in which it was granted a PreVote
+        self._majority_since: int | None = None
+
+    def missed(self, message: Message) -> bool:
+        """Whether the message shows that a leader was elected without this directory's vote."""
+        if not self._state.new:
+            return False
+        if isinstance(message, VoteRequest):
+            log = self._state.log
+            return (message.last_term, message.last_index) > (log.last_term, log.last_index)
+        return isinstance(message, (Append, SnapshotChunk))
+
+    def may_vote(self, peer: int, request: VoteRequest) -> bool:
+        """A first vote must follow a PreVote: the candidate may otherwise have begun before the reinstallation."""
+        return not self._state.new or request.pre or self._pre_voted.get(peer) == request.round - 1
+
+    def on_pre_vote_granted(self, peer: int, request: VoteRequest) -> None:
+        """Allow a vote in the candidate's next round."""
+        self._pre_voted[peer] = request.round
+
+    def may_campaign(self, pre_votes: int, now: int) -> bool:
+        """Call with a majority of PreVotes. The other voters get time to show that the cluster already exists."""
+        config = self._state.config
+        if not self._state.new or pre_votes == len(config.voters):
+            return True
+        if self._majority_since is None:
+            self._majority_since = now
+        return now - self._majority_since >= config.founding_wait_ms * MS
