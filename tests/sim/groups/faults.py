@@ -280,6 +280,7 @@ class Faults:
         self._require_commit(member, "a new static member")
         coordinator = world.consensus.image.groups.partition_of(SERVICE).coordinator
         world.kill(world.brokers[coordinator], power=False, back_in=1000.0)
+        world.avoided = coordinator
         joiner = self.start(SERVICE, ["a"], None)
         self._require_commit(member, "a member whose coordinator died", lambda: joiner.member.state is State.MEMBER)
 

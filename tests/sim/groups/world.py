@@ -77,6 +77,8 @@ class World:
         self.log: deque[str] = deque(maxlen=300)
         self.digest = 0
         self.healing = False
+        self.avoided: int | None = None
+        """A dead broker that clients no longer pick at random, as real clients avoid one that refuses connections."""
         self.loss = self.copies = self.late = 0.0
         self.delay = 0.002
         self.proposal_loss = self.proposal_copies = 0.0
@@ -157,7 +159,7 @@ class World:
         return times
 
     def any_broker(self) -> int:
-        return self.rng.choice(list(self.brokers))
+        return self.rng.choice([broker for broker in self.brokers if broker != self.avoided])
 
     def find(self, group: bytes) -> tuple[int | None, int]:
         """FindCoordinator, as some broker knows it."""
