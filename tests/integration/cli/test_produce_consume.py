@@ -166,7 +166,7 @@ def test_an_input_file(flyq: Flyq, topic: str, tmp_path: Path) -> None:
         (["produce", "{topic}", "-p", "99"], b"x\n", 4, "has partitions 0 to 2, not 99"),
         (["consume", "{topic}", "-p", "99", "-e"], b"", 4, "has partitions 0 to 2, not 99"),
         (["produce", "{topic}", "-K", ":"], b"a:1\nno delimiter\n", 3, "line 2 has no key delimiter"),
-        (["produce", "{topic}", "-f", "json"], b'{"value": 1}\n', 2, "line 1 value must be text"),
+        (["produce", "{topic}", "-f", "json"], b"[1]\n", 2, "line 1 is not a valid JSON record"),
         (["produce", "a/b", "--create-topic"], b"x", 2, "contains '/'"),
     ],
 )
@@ -188,6 +188,13 @@ def test_all_before_a_malformed_line_is_written_and_accounted_for(flyq: Flyq, to
     assert sum(row["records"] for row in summary["partitions"]) == good
     values = flyq("consume", topic, "-o", "start", "-e").out.split()
     assert sorted(map(int, values)) == list(range(good))
+
+
+def test_json_arrays_and_object_values(flyq: Flyq, topic: str) -> None:
+    array = b'\xef\xbb\xbf[\r\n {"value": {"n": 1.10}},\r\n {\r\n  "value": "b"\r\n }\r\n]\r\n'
+    assert flyq("produce", topic, "-p", "0", "-f", "json", stdin=array).code == 0
+    assert flyq("produce", topic, "-p", "0", "-f", "json", '[{"value": 3}, {"value": [4]}]').code == 0
+    assert flyq("consume", topic, "-o", "start", "-e").out == b'{"n": 1.10}\nb\n3\n[4]\n'
 
 
 def test_a_malformed_first_line_is_a_usage_error_with_a_summary(flyq: Flyq, topic: str) -> None:
