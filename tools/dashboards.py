@@ -82,6 +82,16 @@ CLUSTER = Dashboard(
             "sum(max by (cluster) (flyq_partitions_under_replicated{@}))",
             "Partitions with an out-of-sync replica",
         ),
+        stat(
+            "Data loss",
+            "sum(max by (cluster) (flyq_partitions_data_loss{@}))",
+            "Partitions that may have lost acknowledged records",
+        ),
+        stat(
+            "Brokers impaired",
+            "sum(max by (cluster) (flyq_cluster_brokers_impaired{@}))",
+            "Brokers with a full or stalled disk",
+        ),
         stat("Health problems", "count(flyq_health_problems{@} > 0) or vector(0)", "See the table below"),
         Panel("Records written", {"{{cluster}}": rate("flyq_topic_received_records_total", "cluster")}, RATE),
         Panel(

@@ -394,6 +394,8 @@ class BrokerCore:
             apart=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
             disk_free=free,
             disk_total=total,
+            disk_full=self._partitions is not None and self._partitions.disk_full,
+            disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             warnings=warnings(
                 reachable=self._settings.reachable,
                 exposed=self._settings.exposed,

@@ -16,6 +16,8 @@ RESTORE_LEVEL = 5
 """Topics that are restored from a backup."""
 DISK_STATE_LEVEL = 6
 """Brokers that report a full or stalled disk."""
+DATA_LOSS_LEVEL = 6
+"""Acknowledging a data loss, and rewinding committed offsets after one."""
 
 HIGHEST_LEVEL = 6
 """The highest level that this version supports."""

@@ -93,6 +93,7 @@ ALTER_QUOTA = _register(48, "alter_quota", s.AlterQuotaRequest, s.AlterQuotaResp
 ALTER_REASSIGNMENTS = _register(50, "alter_reassignments", r.AlterReassignmentsRequest, r.AlterReassignmentsResponse)
 LIST_REASSIGNMENTS = _register(51, "list_reassignments", r.ListReassignmentsRequest, r.ListReassignmentsResponse)
 ALTER_BROKER = _register(55, "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse)
+ACKNOWLEDGE_LOSS = _register(56, "acknowledge_loss", c.AcknowledgeLossRequest, c.AcknowledgeLossResponse)
 EXPORT_METADATA = _register(60, "export_metadata", bk.ExportMetadataRequest, bk.ExportMetadataResponse)
 EXPORT_RECORDS = _register(61, "export_records", bk.ExportRecordsRequest, bk.ExportRecordsResponse)
 RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse)

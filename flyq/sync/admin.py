@@ -14,6 +14,7 @@ class Admin:
         self._run = background.run
         self._inner = inner
 
+    acknowledge_loss = blocking(AsyncAdmin.acknowledge_loss)
     add_broker = blocking(AsyncAdmin.add_broker)
     alter_acls = blocking(AsyncAdmin.alter_acls)
     alter_cluster_configs = blocking(AsyncAdmin.alter_cluster_configs)

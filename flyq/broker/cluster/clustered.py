@@ -213,6 +213,9 @@ class ClusterControlPlane(ControlPlane):
     def flushed(self, seconds: float) -> None:
         self._disk.detector.write_finished(seconds)
 
+    def disk_stalled(self) -> bool:
+        return self._disk.detector.stalled
+
     def _journal_flushed(self, seconds: float) -> None:
         self._context.on_journal_sync(seconds)
         self.flushed(seconds)

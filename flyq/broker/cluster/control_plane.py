@@ -112,6 +112,10 @@ class ControlPlane(ABC):
     def flushed(self, seconds: float) -> None:  # noqa: B027
         """Record the duration of a flush of a log (B6)."""
 
+    def disk_stalled(self) -> bool:
+        """Whether this broker has found its disk hung or very slow (B6)."""
+        return False
+
     def has_heirs(self) -> bool:
         """Whether another broker can take over the partitions that this one leads."""
         return False

@@ -95,13 +95,14 @@ class BrokerCollector:
     def _cluster(self) -> Iterator[Snapshot | None]:
         image, me = self._context.image(), self._context.broker_id
         self._context.metrics.keep_topics(image.topics_by_name)
-        leaderless = under_replicated = under_min_isr = led = reassigning = stuck = 0
+        leaderless = under_replicated = under_min_isr = led = reassigning = stuck = lost = 0
         for topic in list(image.topics_by_id.values()):
             for partition in topic.partitions:
                 leaderless += partition.leader is None
                 led += partition.leader == me
                 under_replicated += partition.under_replicated
                 under_min_isr += len(partition.isr) < image.min_insync(partition)
+                lost += partition.data_loss_possible
                 if partition.reassignment is not None:
                     reassigning += 1
                     if partition.leader == me:
@@ -110,11 +111,13 @@ class BrokerCollector:
             yield None
         yield one("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
         yield one("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
+        yield one("flyq_cluster_brokers_impaired", len(image.impaired))
         yield one("flyq_cluster_topics", len(image.topics_by_id))
         yield one("flyq_cluster_partitions", image.partition_count)
         yield one("flyq_partitions_leaderless", leaderless)
         yield one("flyq_partitions_under_replicated", under_replicated)
         yield one("flyq_partitions_under_min_isr", under_min_isr)
+        yield one("flyq_partitions_data_loss", lost)
         yield one("flyq_partitions_reassigning", reassigning)
         yield one("flyq_reassignments_stuck", stuck)
         yield one("flyq_partitions_led", led)

@@ -43,6 +43,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """Partition directories that the metadata does not account for."""
     removal_errors: Sequence[str] = ()
     """Why directories of deleted partitions are still on disk."""
+    disk_full: bool = False
+    disk_stalled: bool = False
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -102,5 +104,6 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_SHOWN]]
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
-        found.append(Reason(reasons.DISK_FULL, f"the disk is nearly full: {free} of {total} are free"))
-    return found
+        state = "full, so the broker refuses records" if facts.disk_full else "nearly full"
+        found.append(Reason(reasons.DISK_FULL, f"the disk is {state}: {free} of {total} are free"))
+    return [*found, *map(Reason._make, reasons.disk_reasons(facts, dict(found)))]

@@ -88,7 +88,7 @@ def partition_infos(topic: TopicState, image: MetadataImage) -> list[PartitionIn
     return [
         PartitionInfo(
             p.partition, p.leader, p.leader_epoch, list(p.replicas), list(p.isr),
-            why_leaderless(image, p) if p.leader is None else "", list(p.adding),
+            why_leaderless(image, p) if p.leader is None else "", list(p.adding), p.data_loss_possible,
         )
         for p in topic.partitions
     ]  # fmt: skip

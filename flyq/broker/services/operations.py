@@ -192,6 +192,11 @@ _DECLARED = (
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.RECOVERY,
     ),
     ServiceOperation(
+        "acknowledge_loss", c.AcknowledgeLossRequest, c.AcknowledgeLossResponse,
+        lambda d: partitions.AcknowledgeLossHandler(d.new_controller()),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.LOSS,
+    ),
+    ServiceOperation(
         "alter_reassignments", r.AlterReassignmentsRequest, r.AlterReassignmentsResponse,
         lambda d: ReassignmentHandlers(d.cluster).alter,
         acl.on_cluster(Operation.ALTER), quotas.RATES, audit.REASSIGNMENTS,

@@ -1,7 +1,8 @@
 """Diagnose a partition from metadata and its followers' progress. No I/O.
 
 In decreasing severity: `offline` (the leader cannot serve it), `leaderless`, `under-min-isr` (acks=all fails),
-`under-replicated`, `follower-lag` (an in-sync replica is falling behind), `reassignment-stuck`.
+`data-loss` (until an operator acknowledges it), `under-replicated`, `follower-lag` (an in-sync replica is falling
+behind), `reassignment-stuck`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,15 @@ from typing import NamedTuple
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.leaderless import state_of, unfenced, why_leaderless
 from flyq.model import topic_config
-from flyq.model.reasons import FOLLOWER_LAG, LEADERLESS, OFFLINE, REASSIGNMENT_STUCK, UNDER_MIN_ISR, UNDER_REPLICATED
+from flyq.model.reasons import (
+    DATA_LOSS,
+    FOLLOWER_LAG,
+    LEADERLESS,
+    OFFLINE,
+    REASSIGNMENT_STUCK,
+    UNDER_MIN_ISR,
+    UNDER_REPLICATED,
+)
 
 LAG_SECONDS = 2.5
 """Half of replica.lag.time.max (L7): a follower in sync that is behind for that long will soon not be."""
@@ -54,15 +63,18 @@ def partition_problems(
     if topic is not None and topic_config.RESTORE_INCOMPLETE in topic.configs:
         offline = offline or "its restore is incomplete; if `flyq admin backup restore` has stopped, run it again"
     found = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
+    loss = [_data_loss(state)] if state.data_loss_possible else []
     if state.leader is None:
-        return [*found, Problem(LEADERLESS, why_leaderless(image, state))]
+        return [*found, Problem(LEADERLESS, why_leaderless(image, state)), *loss]
     missing = [replica for replica in state.original if replica not in state.isr]
     why = "; ".join(_why_not_in_sync(image, replica, known.get(replica)) for replica in missing)
     if len(state.isr) < min_insync:
         needed = f"{len(state.isr)} of the {min_insync} replicas that acks=all needs are in sync"
-        found.append(Problem(UNDER_MIN_ISR, f"{needed}: {why}"))
+        found += [Problem(UNDER_MIN_ISR, f"{needed}: {why}"), *loss]
     elif state.under_replicated:
-        found.append(Problem(UNDER_REPLICATED, why))
+        found += [*loss, Problem(UNDER_REPLICATED, why)]
+    else:
+        found += loss
     for replica in state.isr:
         progress = known.get(replica)
         if progress is not None and progress.lag_records > 0 and progress.caught_up_seconds > lag_seconds:
@@ -81,6 +93,11 @@ def reassignment_problems(image: MetadataImage, state: PartitionState, copies: M
         elif copies.get(broker):
             reasons.append(f"broker {broker} is not catching up: {copies[broker]}")
     return [Problem(REASSIGNMENT_STUCK, f"its reassignment is stuck: {'; '.join(reasons)}")] if reasons else []
+
+
+def _data_loss(state: PartitionState) -> Problem:
+    when = f"at leader epoch {state.recovery_epoch}"
+    return Problem(DATA_LOSS, f"acknowledged records may be lost: a replica that may be incomplete was elected {when}")
 
 
 def _why_not_in_sync(image: MetadataImage, replica: int, progress: FollowerProgress | None) -> str:

@@ -108,6 +108,9 @@ async def _reasons(target: Target) -> list[tuple[str, str, str]]:
         why = "no controller is elected: metadata changes and leader elections are unavailable"
         found.append(("cluster", codes.NO_CONTROLLER, why))
     found += _of_brokers(told, {broker.broker_id for broker in described.brokers if broker.fenced})
+    for broker in described.brokers:
+        own = [code for code, _ in told.get(broker.broker_id, [])]
+        found += [(f"broker {broker.broker_id}", *reason) for reason in codes.disk_reasons(broker, own)]
     registered = {broker.broker_id for broker in described.brokers}
     found += [
         (f"broker {row['node']}", codes.VOTER_MISSING, row["error"]["message"])

@@ -482,3 +482,47 @@ async def _recover_each(
             word = "would be recovered" if dry_run else "recovered"
             results.add(name, word, leader=done.leader, leader_epoch=done.leader_epoch)
     return results
+
+
+@partitions.command("acknowledge-loss", epilog=EXIT_CODES)
+@topics_argument
+@numbers_option
+@regex_option
+@dry_run_option
+@yes_option
+@format_option
+@target_options
+def acknowledge_loss(
+    target: Target, names: tuple[str, ...], numbers: str | None, regex: bool, dry_run: bool, yes: bool, form: str
+) -> int:
+    """Stop reporting a possible data loss.
+
+    Health checks report data-loss for a partition until this command is run. No record is changed, and a later
+    loss is reported again.
+    """
+    if not names:
+        raise UsageError("specify the topics, or -r '.*' for all")
+    chosen = parse_numbers(numbers)
+
+    async def work() -> Results:
+        results = Results()
+        async with target.connect() as client:
+            states = await partition_states(client, names, chosen, regex=regex, changing=True)
+            marked = {f"{state.topic}-{state.partition}": state for state in states if state.data_loss_possible}
+            if not marked:
+                note("no selected partition reports a data loss; nothing to acknowledge")
+            elif not dry_run:
+                confirm(f"Stop reporting the possible data loss of {', '.join(marked)}?", yes=yes)
+            word = "would be acknowledged" if dry_run else "acknowledged"
+            for name, state in marked.items():
+                try:
+                    await client.admin.acknowledge_loss(
+                        state, timeout_ms=target.settings.timeout_ms, validate_only=dry_run
+                    )
+                except FlyqError as error:
+                    results.add(name, word, error, recovery_epoch=state.recovery_epoch)
+                else:
+                    results.add(name, word, recovery_epoch=state.recovery_epoch)
+        return results
+
+    return run_async(work()).finish(form)

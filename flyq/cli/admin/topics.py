@@ -125,6 +125,7 @@ def _description(topic: TopicDescription) -> dict[str, Any]:
                 "leader_epoch": part.leader_epoch,
                 "replicas": part.replicas,
                 "isr": part.isr,
+                "data_loss_possible": part.data_loss_possible,
             }
             for part in topic.partitions
         ],
@@ -145,6 +146,8 @@ def _print_description(document: dict[str, Any]) -> None:
         Column("IN SYNC", "isr", number_list),
     )
     emit_table(document["partitions"], columns)
+    if marked := [part["partition"] for part in document["partitions"] if part["data_loss_possible"]]:
+        print(f"data-loss: acknowledged records may be lost in partition {number_list(marked)}")
 
 
 @topics.command(epilog=EXIT_CODES)

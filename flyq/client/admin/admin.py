@@ -604,6 +604,31 @@ class Admin:
             apis.RECOVER_PARTITION, request, c.RecoverPartitionResponse, to_ms(timeout_ms)
         )
 
+    async def acknowledge_loss(
+        self, state: c.PartitionDescription, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
+    ) -> bool:
+        """Clear a partition's `data_loss_possible`, so that health checks stop reporting it. No record is changed.
+
+        Args:
+            state: The partition, as returned by `describe_partitions`.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            Whether the partition had a loss that was not yet acknowledged.
+
+        Raises:
+            MetadataConflict: The partition was recovered again after it was described.
+            InvalidRequest: A broker must be upgraded first.
+        """
+        if not state.data_loss_possible:
+            return False
+        timeout = to_ms(timeout_ms)
+        request = c.AcknowledgeLossRequest(
+            state.topic_id, state.partition, state.recovery_epoch, timeout, validate_only
+        )
+        return (await self._executor.write(apis.ACKNOWLEDGE_LOSS, request, c.AcknowledgeLossResponse, timeout)).changed
+
     async def describe_cluster_configs(self) -> dict[str, m.ConfigValue]:
         """Return the cluster-wide topic defaults, with the source of each value."""
         found = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest(), c.DescribeConfigsResponse)

@@ -60,7 +60,7 @@ class RestCluster:
         with_lag = request.query.get("lag") in ("1", "true")
         told, led, groups = await asyncio.gather(
             self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse, ids),
-            asyncio.gather(*(self._unhealthy(request, broker) for broker in ids)),
+            asyncio.gather(*(self._unhealthy(request, broker) for broker in (None, *ids))),
             self._lagging(request, with_lag),
         )
         found: list[tuple[str, str, str]] = []
@@ -68,8 +68,6 @@ class RestCluster:
             why = "no controller is elected: metadata changes and leader elections are unavailable"
             found.append(("cluster", codes.NO_CONTROLLER, why))
         found += _of_brokers(cluster, told)
-        if cluster.leaderless or cluster.under_replicated or cluster.under_min_isr:
-            led.insert(0, await self._unhealthy(request, None))
         states = {(state.topic, state.partition): state for some in led for state in some}
         for (topic, partition), state in sorted(states.items()):
             found += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
@@ -158,9 +156,10 @@ def _of_brokers(
             why = "it is fenced after missing heartbeats and leads no partitions"
             found.append((name, codes.BROKER_FENCED, why))
         if isinstance(answer, FlyqError):
-            found.append((name, codes.BROKER_UNREACHABLE, answer.message))
+            own = [(codes.BROKER_UNREACHABLE, answer.message)]
         else:
-            found += [(name, reason.code, reason.text) for reason in answer.reasons]
+            own = [(reason.code, reason.text) for reason in answer.reasons]
+        found += [(name, *reason) for reason in (*own, *codes.disk_reasons(broker, dict(own)))]
     return found
 
 

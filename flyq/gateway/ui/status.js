@@ -13,7 +13,7 @@ export const problem = (error) => h("p", { class: "notice bad", role: "alert" },
 export const facts = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 
 /** Reasons that block clients; the others are less urgent. */
-export const BAD = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "broker-unreachable", "disk-full", "under-min-isr"]);
+export const BAD = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr"]);
 
 /** Of one kind so many are told apart; more are one thing with one cause, mostly a broker that is gone. */
 export const APART = 3;

@@ -210,6 +210,14 @@ class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_
     reason: Annotated[str, Meta(max_length=1000)]
 
 
+class AcknowledgeLoss(msgspec.Struct, frozen=True, tag="acknowledge-loss", forbid_unknown_fields=True):
+    """M5: clear `data_loss_possible`, if `recovery_epoch` is the partition's latest. Needs feature level 6."""
+
+    topic_id: TopicId
+    partition: Number
+    recovery_epoch: Epoch
+
+
 class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_unknown_fields=True):
     """M8, for many partitions; each is judged alone."""
 
@@ -277,6 +285,7 @@ Command: TypeAlias = (
     | Resign
     | DropReplica
     | UncleanRecover
+    | AcknowledgeLoss
     | ElectPreferred
     | ReassignPartitions
     | AlterClusterConfigs

@@ -48,6 +48,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.Resign: partitions.resign,
         commands.DropReplica: partitions.drop_replica,
         commands.UncleanRecover: partitions.unclean_recover,
+        commands.AcknowledgeLoss: partitions.acknowledge_loss,
         commands.ElectPreferred: partitions.elect_preferred,
         commands.ReassignPartitions: reassignments.reassign_partitions,
         commands.AlterClusterConfigs: cluster.alter_cluster_configs,

@@ -10,6 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from flyq.metadata.commands.commands import (
+    AcknowledgeLoss,
     AlterIsr,
     DropReplica,
     ElectPreferred,
@@ -24,7 +25,8 @@ from flyq.metadata.controller.decision import Decision, change_isr
 from flyq.metadata.controller.reassignments import complete_if_ready
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.records import PartitionsChanged, Record
-from flyq.model.errors import MetadataConflict, NotEnoughReplicas, UnknownTopicId
+from flyq.model.errors import InvalidRequest, MetadataConflict, NotEnoughReplicas, UnknownTopicId
+from flyq.model.feature_levels import DATA_LOSS_LEVEL
 from flyq.model.ids import PartitionId
 
 Named = TypeVar("Named", IsrProposal, LedPartition)
@@ -138,6 +140,24 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
         raise MetadataConflict(f"broker {command.broker_id} is not live in incarnation {command.incarnation}")
     after = recovered(partition, command.broker_id)
     return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"leader_epoch": after.leader_epoch})
+
+
+def acknowledge_loss(image: MetadataImage, index: int, command: AcknowledgeLoss) -> Decision:
+    """M5. No epoch changes, because replication does not depend on the flag."""
+    if image.feature_level < DATA_LOSS_LEVEL:
+        raise InvalidRequest(f"acknowledging a loss needs feature level {DATA_LOSS_LEVEL}")
+    partition = image.partition(PartitionId(command.topic_id, command.partition))
+    if partition is None:
+        raise UnknownTopicId(f"partition {command.topic_id}/{command.partition} does not exist")
+    if partition.recovery_epoch != command.recovery_epoch:
+        raise MetadataConflict(
+            f"the partition's recovery epoch is {partition.recovery_epoch}, not {command.recovery_epoch}: it may have "
+            "lost records again since it was described"
+        )
+    if not partition.data_loss_possible:
+        return (), Reply({"changed": False})
+    after = msgspec.structs.replace(partition, data_loss_possible=False)
+    return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"changed": True})
 
 
 def _decide_each(image: MetadataImage, entries: Iterable[Named], transition: Transition[Named]) -> Decision:

@@ -57,6 +57,8 @@ class BrokerDescription(Message):
     in_sync: int = 0
     voter: bool = True
     draining: bool = False
+    disk_full: bool = False
+    disk_stalled: bool = False
 
 
 class DescribeClusterResponse(Message):
@@ -199,6 +201,23 @@ class RecoverPartitionResponse(Message):
 
     leader: int
     leader_epoch: int
+
+
+# -- acknowledge_loss (56) --------------------------------------------------------------------------------
+
+
+class AcknowledgeLossRequest(PartitionRef):
+    """M5: clear `data_loss_possible`, unless the partition was recovered again after `recovery_epoch`."""
+
+    recovery_epoch: Id = 0
+    timeout_ms: Millis = 30_000
+    validate_only: bool = False
+
+
+class AcknowledgeLossResponse(Message):
+    """`changed` is false if the loss was already acknowledged."""
+
+    changed: bool = False
 
 
 # -- describe_configs (16), alter_configs (17): cluster-wide -----------------------------------------------

@@ -136,6 +136,8 @@ class PartitionInfo(Message):
     why: str = ""
     adding: list[int] = field(default_factory=list)
     """Those of `replicas` that a reassignment is adding."""
+    data_loss_possible: bool = False
+    """Whether acknowledged records may be lost, and no operator has acknowledged that yet."""
 
 
 class TopicInfo(Result):

@@ -114,6 +114,8 @@ def _describe(at: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tup
         in_sync=counts.in_sync[at.broker_id],
         voter=at.broker_id in voters or at.broker_id not in image.roster.added,
         draining=at.broker_id in image.roster.draining,
+        disk_full=state is not None and state.disk_full,
+        disk_stalled=state is not None and state.disk_stalled,
     )
 
 

@@ -14,7 +14,14 @@ from flyq.broker.groups.offsets_topic import name_of_id
 from flyq.broker.services.admin.topics import check_strategies
 from flyq.broker.services.context import ClusterContext, Partitions
 from flyq.broker.services.proposer import Proposer
-from flyq.metadata.commands.commands import AlterClusterConfigs, ElectPreferred, LedPartition, UncleanRecover
+from flyq.metadata.commands.commands import (
+    AcknowledgeLoss,
+    AlterClusterConfigs,
+    ElectPreferred,
+    LedPartition,
+    SetFeatureLevel,
+    UncleanRecover,
+)
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.config_input import normalize_config
@@ -29,8 +36,10 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
+from flyq.model.feature_levels import DATA_LOSS_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages.cluster import (
+    AcknowledgeLossRequest,
     AlterConfigsRequest,
     Election,
     ElectionResult,
@@ -125,6 +134,21 @@ class ClusterController:
             raise
         audit.warning(what + ": done, leader epoch %d", *facts, told["leader_epoch"])
         return told
+
+    async def acknowledge_loss(self, wanted: AcknowledgeLossRequest) -> bool:
+        """M5: return whether the flag was set. Raises `MetadataConflict` after a newer recovery."""
+        deadline = asyncio.get_running_loop().time() + wanted.timeout_ms / 1000
+        await self._proposer.refresh(deadline)
+        image = self._context.image()
+        partition_id = PartitionId(wanted.topic_id, wanted.partition)
+        if image.partition(partition_id) is None:
+            raise _unknown(image, partition_id)
+        command = AcknowledgeLoss(wanted.topic_id, wanted.partition, wanted.recovery_epoch)
+        result = self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, DATA_LOSS_LEVEL)))
+        if result["changed"] and not wanted.validate_only:
+            await self._proposer.raise_level(DATA_LOSS_LEVEL, deadline)
+            result = await self._proposer.propose(command, deadline=deadline)
+        return bool(result["changed"])
 
     # -- configurations -----------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Describes partitions, elects preferred leaders and performs unclean recovery."""
+"""Describes partitions, elects preferred leaders, performs unclean recovery and acknowledges losses."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from flyq.broker.services.partition_health import FollowerProgress, Lags, partit
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.messages.cluster import (
+    AcknowledgeLossRequest,
+    AcknowledgeLossResponse,
     DescribePartitionsRequest,
     DescribePartitionsResponse,
     ElectLeadersRequest,
@@ -154,3 +156,15 @@ class RecoverPartitionHandler:
         message = cast(RecoverPartitionRequest, request.message)
         epoch = await self._controller.recover(message, request.peer.principal)
         return Reply(RecoverPartitionResponse(message.broker_id, epoch))
+
+
+class AcknowledgeLossHandler:
+    """Clears a partition's `data_loss_possible`."""
+
+    def __init__(self, controller: ClusterController) -> None:
+        self._controller = controller
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises as `ClusterController.acknowledge_loss`."""
+        message = cast(AcknowledgeLossRequest, request.message)
+        return Reply(AcknowledgeLossResponse(await self._controller.acknowledge_loss(message)))

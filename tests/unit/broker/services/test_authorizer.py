@@ -90,6 +90,7 @@ CASES: dict[Api, Case] = {
     apis.LIST_REASSIGNMENTS: Case(r.ListReassignmentsRequest(), on_cluster(OP.DESCRIBE)),
     apis.ELECT_LEADERS: Case(c.ElectLeadersRequest([c.Election(ORDERS, 0)]), on_cluster(OP.CLUSTER_ACTION)),
     apis.RECOVER_PARTITION: Case(c.RecoverPartitionRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
+    apis.ACKNOWLEDGE_LOSS: Case(c.AcknowledgeLossRequest(ORDERS, 0), on_cluster(OP.CLUSTER_ACTION)),
     apis.DESCRIBE_CONFIGS: Case(c.DescribeConfigsRequest(), on_cluster(OP.DESCRIBE_CONFIGS)),
     apis.ALTER_CONFIGS: Case(c.AlterConfigsRequest(), on_cluster(OP.ALTER_CONFIGS)),
     apis.DESCRIBE_RAFT: Case(c.DescribeRaftRequest(), on_cluster(OP.DESCRIBE)),
