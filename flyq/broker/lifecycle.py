@@ -34,6 +34,7 @@ from flyq.broker.services.admin.serving_wait import ServingWait
 from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import AllPartitions, ClusterContext, LogContext
 from flyq.broker.services.dispatcher import BrokerServices
+from flyq.broker.services.offset_rewinder import OffsetRewinder
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import Clock
@@ -95,6 +96,7 @@ class BrokerCore:
         self._groups: Groups | None = None
         self._observation: ProcessMonitor | None = None
         self._events = RecentEvents(clock.wall_ms)
+        self._rewinder: OffsetRewinder | None = None
         self._history: History | None = None
         self.cluster_id = ""
         self._room = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
@@ -273,6 +275,7 @@ class BrokerCore:
             settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.directory.led_starts
         )
         self._history.start()
+        self._rewinder = OffsetRewinder(cluster, logs.partitions)
         auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
         self._services = BrokerServices(
             cluster, logs, self._security.quotas, auditor, groups.driver, about, self._history
@@ -344,6 +347,8 @@ class BrokerCore:
             stack.push_async_callback(self._security.stop)
             if self._control_plane is not None:
                 stack.push_async_callback(self._control_plane.stop)
+            if self._rewinder is not None:
+                stack.push_async_callback(self._rewinder.stop)
 
     async def _close_logs(self, clean: bool) -> None:
         if self._groups is not None:

@@ -16,6 +16,7 @@ KINDS = (
     "unreachable",
     "metadata_failed",
     "offset_reset",
+    "log_truncated",
     "fetch_failed",
     "fetch_recovered",
     "partitions_added",
@@ -36,7 +37,7 @@ KINDS = (
 )
 """Every kind of event; docs/guides/client.md says when each comes."""
 
-_LOUD = {"unreachable", "metadata_failed", "offset_reset", "fetch_failed", "corrupt_batch",
+_LOUD = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
          "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter"}  # fmt: skip
 

@@ -19,6 +19,7 @@ from typing import Any, cast
 
 from flyq.broker.services.context import LogContext, Read, ServedPartition
 from flyq.broker.services.converter import RESPONSE_BYTES, ConvertedRead, Converter
+from flyq.broker.services.divergence import check_position
 from flyq.broker.services.partition_errors import refusal
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
@@ -133,8 +134,14 @@ class FetchHandler:
         return FetchResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
 
     def partition(self, wanted: FetchPartition) -> ServedPartition:
-        """Raises as `PartitionManager.get`."""
-        return self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
+        """Raises as `PartitionManager.get` and `check_position`."""
+        partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
+        epoch = wanted.last_epoch if wanted.last_epoch >= 0 else wanted.position_epoch
+        if epoch >= 0 and (epoch < partition.leader_epoch or wanted.offset > partition.log_end_offset):
+            state = self._context.image().partition(partition.id)
+            if state is not None:
+                check_position(state, partition, wanted.offset, epoch)
+        return partition
 
 
 async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply:

@@ -20,7 +20,7 @@ from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
 from flyq.model.feature_levels import START_OFFSETS_LEVEL
-from flyq.model.ids import START_MEMBER
+from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest
 from flyq.model.messages.offset import (
@@ -233,15 +233,20 @@ class OffsetFetchHandler:
         message = cast(OffsetFetchRequest, request.message)
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._context.within(deadline).barrier()
-        groups = self._context.image().groups
-        group = groups.group(message.group) if groups is not None else None
+        image = self._context.image()
+        group = image.groups.group(message.group) if image.groups is not None else None
         offsets = group.offsets if group is not None else NO_OFFSETS
         keys: list[PartitionKey]
         if message.partitions is None:
             keys = sorted(offsets)
         else:
             keys = [(p.topic_id, p.partition) for p in message.partitions]
-        return Reply(OffsetFetchResponse([committed(key, offsets.get(key)) for key in keys]))
+        results = [committed(key, offsets.get(key)) for key in keys]
+        for key, result in zip(keys, results, strict=True):
+            if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
+                known = 0 <= result.leader_epoch <= state.leader_epoch
+                result.position_epoch = result.leader_epoch if known else state.leader_epoch
+        return Reply(OffsetFetchResponse(results))
 
 
 def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartition:
@@ -251,4 +256,5 @@ def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartitio
         found.offset, found.leader_epoch, found.metadata = entry.offset, entry.leader_epoch, entry.metadata
         found.time_ms, found.index = entry.time_ms, entry.index
         found.initial = entry.member == START_MEMBER
+        found.rewound = entry.member == REWOUND_MEMBER
     return found

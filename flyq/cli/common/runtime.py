@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 _TOLD = frozenset(
     {
-        "fetch_failed", "fetch_recovered", "offset_reset", "possible_duplicate",
+        "fetch_failed", "fetch_recovered", "offset_reset", "log_truncated", "possible_duplicate",
         "commit_failed", "group_trouble", "partitions_lost",
     }
 )  # fmt: skip

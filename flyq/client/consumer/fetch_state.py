@@ -73,6 +73,7 @@ class PartitionState:
         "moves",
         "on_settle",
         "paused",
+        "position_epoch",
         "ready",
         "reported_end",
         "reset",
@@ -96,6 +97,8 @@ class PartitionState:
         """The offsets after the last decoded record that compaction has left without records."""
         self.fetch_from = -1
         self.last_epoch = -1
+        self.position_epoch = -1
+        """A leader epoch in which the position was valid. Detects a truncation until `last_epoch` is known (C3)."""
         self.reset: Reset | None = None
         self.paused = False
         self.generation = 0
@@ -137,11 +140,14 @@ class PartitionState:
         self.moves += 1
         self.empty = range(0)
         self.position = self.moved_to = offset
+        self.last_epoch = self.position_epoch = -1
         self.read_again()
 
     def read_again(self) -> None:
         """Go on at `position`, likewise."""
         self.fetch_from = self.position
+        if self.last_epoch >= 0:
+            self.position_epoch = self.last_epoch
         self.last_epoch = -1
         self.reset = None
         self.error = None
@@ -312,7 +318,7 @@ class FetchState:
         partitions = [
             FetchPartition(
                 state.topic_id, state.tp.partition, state.fetch_from, settings.max_partition_fetch_bytes,
-                view.leader_epoch, state.last_epoch,
+                view.leader_epoch, state.last_epoch, state.position_epoch if state.last_epoch < 0 else -1,
             )
             for state, view in states
         ]  # fmt: skip

@@ -322,6 +322,8 @@ class Fetcher:
                 self._refused(ticket, result, now, fetch.broker, asked.leader_epoch)
                 continue
             trouble = ticket.state.trouble
+            if ticket.state.position_epoch < 0 and ticket.generation == ticket.state.generation:
+                ticket.state.position_epoch = asked.leader_epoch
             if self.state.received(ticket, result, data, len(payload)) and trouble is not None:
                 self._replacement_reported = False
                 self._cluster.events.emit(
@@ -341,7 +343,9 @@ class Fetcher:
             return
         if isinstance(error, OffsetOutOfRange | LogTruncated):
             state.high_watermark = -1
-        if isinstance(error, OffsetOutOfRange):
+        if isinstance(error, OffsetOutOfRange | LogTruncated) and "divergence" in error.details:
+            self.resolver.truncated(state, error)
+        elif isinstance(error, OffsetOutOfRange):
             self.resolver.out_of_range(state, error)
         elif error.retriable:
             if isinstance(error, MetadataError):

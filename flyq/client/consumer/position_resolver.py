@@ -75,8 +75,25 @@ class PositionResolver:
         if state.position == state.fetch_from:
             self.recover(state)
 
+    def truncated(self, state: PartitionState, error: FlyqError) -> None:
+        """Handle the loss of records before the position. Prefetched records are returned first."""
+        advice = "" if self._policy is not None else f"; seek to offset {error.details['divergence']} to skip nothing"
+        state.error = type(error)(f"{state.tp}: {error.message}{advice}", error.details)
+        if state.position == state.fetch_from:
+            self.recover(state)
+
     def recover(self, state: PartitionState) -> bool:
         """The user has come to the partition's error. Does `auto_offset_reset` say how to go on?"""
+        if self._policy is not None and state.error is not None and "divergence" in state.error.details:
+            offset, epoch = state.error.details["divergence"], state.error.details["leader_epoch"]
+            self._cluster.events.emit(
+                "log_truncated", f"{state.error.message}; resuming at offset {offset}", offset=offset, **state.where()
+            )
+            self.state.move(state, offset)
+            state.position_epoch = epoch
+            state.was_reset = True
+            self._work.set()
+            return True
         if self._policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
         to_start = self.resumes_at_log_start and state.fetch_from < state.error.details.get("start", 0)
@@ -196,6 +213,7 @@ class PositionResolver:
                 left |= state.reset is not None  # the user has moved on meanwhile
             elif not isinstance(answer, FlyqError):
                 self.state.move(state, answer.offset)
+                state.position_epoch = answer.leader_epoch
             elif answer.retriable or (self.pinned and isinstance(answer, UnknownTopic | UnknownPartition)):
                 left = True
                 if state.trouble is None:

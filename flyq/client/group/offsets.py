@@ -16,6 +16,7 @@ from contextlib import suppress
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
 from flyq.client.consumer.fetch_state import POLICY, FetchState, Reset
+from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.records import OffsetAndMetadata
@@ -203,7 +204,7 @@ async def store_start_offsets(
 
 
 def set_position(
-    fetch: FetchState, owned: AssignedPartition, entry: CommittedPartition, fallback: Reset | None
+    fetch: FetchState, owned: AssignedPartition, entry: CommittedPartition, fallback: Reset | None, events: Notifier
 ) -> None:
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = owned.state
@@ -213,5 +214,9 @@ def set_position(
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
     elif entry.offset >= 0:
         fetch.move(state, entry.offset)
+        state.position_epoch = entry.position_epoch
+        if entry.rewound:
+            message = f"{state.tp}: the log was truncated below the committed offset; resuming at offset {entry.offset}"
+            events.emit("log_truncated", message, offset=entry.offset, **state.where())
     elif fallback is not None:
         fetch.look_up(state, fallback)

@@ -272,7 +272,7 @@ class Rebalance:
         is_new = first is not None and (first.topic_id != owned.key[0] or tp.partition >= len(first.partitions))
         reading = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._policy)
         self._assignments.place(owned, tp, reading)
-        set_position(state, owned, entry, self.start_times.get(owned.key))
+        set_position(state, owned, entry, self.start_times.get(owned.key), self._cluster.events)
         if (offset := self._seeks.pop(owned.key, None)) is not None:
             state.move(reading, offset)
             owned.moved(offset)

@@ -201,7 +201,7 @@ class GroupSession:
             owned.ready = True
             self.assignments.add(owned)
             self.assignments.place(owned, tp, state.partitions[tp])
-            set_position(state, owned, found[owned.key], self._start_times.get(owned.key))
+            set_position(state, owned, found[owned.key], self._start_times.get(owned.key), self._cluster.events)
         self._fetcher.changed()
         self.start_committing()
 

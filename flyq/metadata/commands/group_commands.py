@@ -241,6 +241,23 @@ class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_un
     time_ms: TimeMs
 
 
+class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Moves back the group's entry, if the command `index` wrote it."""
+
+    group: GroupId
+    index: Index
+    offset: Offset
+
+
+class RewindOffsets(msgspec.Struct, frozen=True, tag="rewind-offsets", forbid_unknown_fields=True):
+    """O10: proposed by the partition's leader in `leader_epoch`. Needs feature level 6."""
+
+    topic_id: TopicId
+    partition: Number
+    leader_epoch: Epoch
+    rewinds: Annotated[list[Rewind], Meta(max_length=MAX_COMMIT_ENTRIES)]
+
+
 GroupCommand: TypeAlias = (
     CreateOffsetsTopic
     | JoinGroup
@@ -254,4 +271,5 @@ GroupCommand: TypeAlias = (
     | SetClassicGroup
     | CommitKafkaOffsets
     | DeleteOffsets
+    | RewindOffsets
 )

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
@@ -14,6 +16,7 @@ from flyq.metadata.commands.group_commands import (
     KafkaCommit,
     OffsetReset,
     ResetOffsets,
+    RewindOffsets,
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
@@ -23,6 +26,7 @@ from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     OK_CODE,
+    FencedLeaderEpoch,
     GroupFull,
     GroupHasMembers,
     InvalidRequest,
@@ -34,8 +38,8 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
-from flyq.model.ids import START_MEMBER, PartitionId
+from flyq.model.feature_levels import DATA_LOSS_LEVEL, START_OFFSETS_LEVEL
+from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.names import group_text
 
@@ -171,6 +175,34 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
         key,
         OffsetEntry(reset.offset, reset.leader_epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset),
     )
+
+
+def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> Decision:
+    """O10. An entry keeps its index, so that the next commit of a consumer without membership still succeeds."""
+    if image.feature_level < DATA_LOSS_LEVEL:
+        raise InvalidRequest(f"rewinding offsets needs feature level {DATA_LOSS_LEVEL}")
+    groups, key = groups_of(image), (command.topic_id, command.partition)
+    state = image.partition(PartitionId(*key))
+    if state is None or state.leader_epoch != command.leader_epoch:
+        raise FencedLeaderEpoch(f"partition {key[0]}/{key[1]} is not in leader epoch {command.leader_epoch}")
+    drafts: dict[int, PartitionDraft] = {}
+    changed = []
+    for rewind in command.rewinds:
+        partition = groups.partition_of(rewind.group)
+        draft = drafts.setdefault(partition.number, PartitionDraft(partition, index))
+        group = draft.group(rewind.group)
+        current = group.entry(key)
+        if current is None or current.index != rewind.index or current.offset <= rewind.offset:
+            changed.append(False)
+            continue
+        entry = replace(current, offset=rewind.offset, leader_epoch=-1, log_offset=draft.next_offset)
+        try:
+            group.write(key, entry if entry.member == START_MEMBER else replace(entry, member=REWOUND_MEMBER, seq=0))
+        except GroupFull:  # the marker can be longer than the member id
+            group.write(key, entry)
+        changed.append(True)
+    records = [record for _, draft in sorted(drafts.items()) for record in draft.record()]
+    return tuple(records), Reply({"changed": changed})
 
 
 def _without_members(draft: PartitionDraft, group_id: bytes) -> GroupDraft:

@@ -292,12 +292,14 @@ class ProduceResponse(Message):
 
 
 class FetchPartition(PartitionRef):
-    """From `offset` on, about `max_bytes`. `last_epoch` is the epoch of the last record read (C3)."""
+    """From `offset` on, about `max_bytes`. `last_epoch` is the epoch of the last record read (C3). Without
+    one, `position_epoch` is a leader epoch in which `offset` was valid."""
 
     offset: Id = 0
     max_bytes: Size = 1 << 20
     leader_epoch: Epoch = NO_EPOCH
     last_epoch: Epoch = NO_EPOCH
+    position_epoch: Epoch = NO_EPOCH
 
 
 class FetchRequest(Message):

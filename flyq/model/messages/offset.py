@@ -90,7 +90,8 @@ class OffsetFetchRequest(Message):
 
 
 class CommittedPartition(PartitionResult):
-    """`offset` -1 = nothing is committed. `initial`: it is the group's start offset, not a consumer's commit."""
+    """`offset` -1 = nothing is committed. `initial`: it is the group's start offset, not a consumer's commit.
+    `rewound`: it was moved back after a loss (O10). `position_epoch`: for the first fetch from it (C3)."""
 
     offset: int = NO_OFFSET
     leader_epoch: Epoch = -1
@@ -98,6 +99,8 @@ class CommittedPartition(PartitionResult):
     time_ms: int = 0
     index: Id = 0
     initial: bool = False
+    rewound: bool = False
+    position_epoch: Epoch = -1
 
 
 class OffsetFetchResponse(Message):

@@ -1,0 +1,42 @@
+"""Finds where a consumer's position leaves a log that has lost records (C3). No I/O."""
+
+from __future__ import annotations
+
+from flyq.broker.services.context import ServedPartition
+from flyq.metadata.image.image import PartitionState
+from flyq.model.errors import LogTruncated, OffsetOutOfRange
+
+
+def divergence(state: PartitionState, partition: ServedPartition, offset: int, epoch: int) -> int | None:
+    """Return the first offset of the records written since those before `offset` were lost, or None if none were.
+
+    The records before `offset` are from leader epoch `epoch` or earlier; -1 means unknown. Raises a retriable error
+    if this broker's log is not known to be the leader's.
+    """
+    if state.recovery_epoch < 0 or epoch > state.leader_epoch:
+        return None
+    if not 0 <= epoch < state.recovery_epoch:
+        if not state.data_loss_possible or offset <= partition.log_end_offset:
+            return None
+        epoch = state.recovery_epoch - 1
+    _, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)
+    end = max(end, partition.log_start_offset)
+    if offset <= end:
+        return None
+    partition.latest_offset()
+    return end
+
+
+def check_position(state: PartitionState, partition: ServedPartition, offset: int, epoch: int) -> None:
+    """Raise `LogTruncated`, or `OffsetOutOfRange` beyond the log end, with the `divergence` in `details`."""
+    resume = divergence(state, partition, offset, epoch)
+    if resume is not None:
+        raise (OffsetOutOfRange if offset > partition.log_end_offset else LogTruncated)(
+            f"the log was truncated: the records at offsets {resume} to {offset - 1} were lost",
+            {
+                "start": partition.log_start_offset,
+                "end": partition.high_watermark,
+                "divergence": resume,
+                "leader_epoch": state.leader_epoch,
+            },
+        )

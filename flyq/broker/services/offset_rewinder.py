@@ -1,0 +1,115 @@
+"""Moves committed offsets back after a partition that this broker leads has lost records (O10)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+
+from flyq.broker.services.context import ClusterContext, Partitions
+from flyq.broker.services.divergence import divergence
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.group_commands import Rewind, RewindOffsets
+from flyq.metadata.image.group_image import OffsetEntry, PartitionKey
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.model.errors import FlyqError
+from flyq.model.feature_levels import DATA_LOSS_LEVEL
+from flyq.model.names import group_text
+
+_log = logging.getLogger("flyq.broker")
+
+_CHECK_SECONDS = 0.25
+_TIMEOUT_SECONDS = 10.0
+_PER_COMMAND = 500
+"""Keeps a command below its size limit, even with the longest group ids."""
+
+
+class OffsetRewinder:
+    """Checks continually, because a running consumer can still commit lost records after the recovery."""
+
+    def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
+        self._context = context
+        self._partitions = partitions
+        self._proposer = Proposer(context)
+        self._topics: Mapping[int, TopicState] | None = None
+        self._led: dict[PartitionKey, PartitionState] = {}
+        """The partitions led here that were ever recovered."""
+        self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
+        """The metadata index at which this broker was first seen to lead in a recovery epoch."""
+        self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
+
+    async def stop(self) -> None:
+        """Stop checking. A proposal in flight may still be applied."""
+        self._task.cancel()
+        await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self) -> None:
+        checked = None
+        while True:
+            image = self._context.image()
+            if image is not checked and await self._check(image):
+                checked = image
+            await asyncio.sleep(_CHECK_SECONDS)
+
+    async def _check(self, image: MetadataImage) -> bool:
+        """Rewind what is necessary, and return whether every partition could be handled."""
+        self._find_led(image)
+        entries: dict[PartitionKey, dict[bytes, OffsetEntry]] = defaultdict(dict)
+        for offsets in image.groups.partitions if image.groups is not None and self._led else ():
+            for group_id, group in offsets.groups.items():
+                for key in self._led if len(self._led) < len(group.offsets) else group.offsets:
+                    if key in self._led and (entry := group.offsets.get(key)) is not None:
+                        entries[key][group_id] = entry
+            await asyncio.sleep(0)
+        results = await asyncio.gather(*(self._rewind(key, found) for key, found in entries.items()))
+        return all(results)
+
+    def _find_led(self, image: MetadataImage) -> None:
+        if image.topics_by_id is self._topics:
+            return
+        self._topics = image.topics_by_id
+        self._led = {
+            (state.topic_id, state.partition): state
+            for topic in image.topics_by_id.values()
+            for state in topic.partitions
+            if state.recovery_epoch >= 0 and state.leader == self._context.broker_id
+        }
+        known, self._recovered_at = self._recovered_at, {}
+        for key, state in self._led.items():
+            recovery = key, state.recovery_epoch
+            if recovery in known or state.leader_epoch == state.recovery_epoch:
+                self._recovered_at[recovery] = known.get(recovery, image.index)
+
+    async def _rewind(self, key: PartitionKey, entries: Mapping[bytes, OffsetEntry]) -> bool:
+        state = self._led[key]
+        recovered_at = self._recovered_at.get((key, state.recovery_epoch), 0)
+        with suppress(FlyqError):
+            partition = self._partitions.get(state.id)
+            rewinds = []
+            for group_id, entry in entries.items():
+                epoch = entry.leader_epoch
+                if entry.index <= recovered_at and not 0 <= epoch < state.recovery_epoch:
+                    epoch = state.recovery_epoch - 1
+                if (offset := divergence(state, partition, entry.offset, epoch)) is not None:
+                    rewinds.append(Rewind(group_id, entry.index, offset))
+            for at in range(0, len(rewinds), _PER_COMMAND):
+                for done in await self._propose(state, rewinds[at : at + _PER_COMMAND]):
+                    _log.warning(
+                        "%s-%d has lost records: the offset of group %r was moved back from %d to %d",
+                        partition.topic, state.partition, group_text(done.group), entries[done.group].offset,
+                        done.offset, extra={"fields": {"event": "offset_rewound"}},
+                    )  # fmt: skip
+            return True
+        return False
+
+    async def _propose(self, state: PartitionState, rewinds: list[Rewind]) -> list[Rewind]:
+        """Return the rewinds that were applied. During an upgrade, they wait for the last broker's registration."""
+        deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
+        await self._proposer.raise_level(DATA_LOSS_LEVEL, deadline)
+        if self._context.image().feature_level < DATA_LOSS_LEVEL:
+            return []
+        command = RewindOffsets(state.topic_id, state.partition, state.leader_epoch, rewinds)
+        changed = (await self._proposer.propose(command, deadline=deadline))["changed"]
+        return [rewind for rewind, done in zip(rewinds, changed, strict=True) if done]
