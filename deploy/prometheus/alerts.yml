@@ -31,6 +31,15 @@ groups:
           description: "A broker is down or disconnected. Another failure may make the cluster unavailable."
           runbook: docs/runbook.md#broker-fenced
 
+      - alert: FlyqBrokersImpaired
+        expr: max by (cluster) (flyq_cluster_brokers_impaired) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} brokers of {{ $labels.cluster }} have a full or stalled disk"
+          description: "flyq admin cluster health names the brokers and the cause."
+          runbook: docs/runbook.md#disk-stalled
+
       - alert: FlyqHealthProblem
         expr: max by (cluster, instance, code) (flyq_health_problems) > 0
         for: 5m
@@ -59,6 +68,15 @@ groups:
           summary: "{{ $value }} partitions of {{ $labels.cluster }} refuse acks=all"
           description: "Fewer replicas are in sync than min.insync.replicas. See flyq admin partitions list --under-min-isr."
           runbook: docs/runbook.md#under-min-isr
+
+      - alert: FlyqDataLoss
+        expr: max by (cluster) (flyq_partitions_data_loss) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.cluster }} may have lost acknowledged records"
+          description: "flyq admin cluster health lists them, until flyq admin partitions acknowledge-loss is run."
+          runbook: docs/runbook.md#data-loss
 
       - alert: FlyqPartitionsUnderReplicated
         expr: max by (cluster) (flyq_partitions_under_replicated) > 0

@@ -83,6 +83,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
     "Cluster (from this broker's metadata)": (
         Metric("flyq_cluster_brokers", GAUGE, "Live brokers", (), "fewer than `flyq_cluster_brokers_configured`"),
         Metric("flyq_cluster_brokers_configured", GAUGE, "Voters and registered observers"),
+        Metric("flyq_cluster_brokers_impaired", GAUGE, "Brokers that have reported a full or stalled disk", (),
+               "above 0 for 30 s"),
         Metric("flyq_cluster_topics", GAUGE, "Topics"),
         Metric("flyq_cluster_partitions", GAUGE, "Partitions"),
         Metric("flyq_partitions_leaderless", GAUGE, "Partitions that are unavailable for lack of a leader", (),
@@ -91,6 +93,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "above 0 for 1 minute"),
         Metric("flyq_partitions_under_min_isr", GAUGE, "Partitions below `min.insync.replicas`, which reject acks=all",
                (), "above 0 for 30 s"),
+        Metric("flyq_partitions_data_loss", GAUGE,
+               "Partitions that may have lost records, until an operator acknowledges it", (), "above 0 for 30 s"),
         Metric("flyq_partitions_reassigning", GAUGE, "Partitions whose replicas are being reassigned"),
     ),
     "This broker": (

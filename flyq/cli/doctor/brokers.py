@@ -131,6 +131,10 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         seen = "the broker is fenced after missing heartbeats and leads no partitions"
         advice = "start the broker, or check its log for connection errors"
         yield Finding(ERROR, codes.BROKER_FENCED, f"broker {number}", seen, advice)
+    for described in facts.cluster.brokers if facts.cluster else ():
+        about = facts.brokers.get(described.broker_id, BrokerFacts()).about
+        for code, seen in codes.disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
+            yield Finding(ERROR, code, f"broker {described.broker_id}", seen, "see the runbook")
     for number, broker in sorted(facts.brokers.items()):
         what = f"broker {number}"
         if broker.about is None:

@@ -24,6 +24,7 @@ _ADVICE: Mapping[str, str] = {
     codes.OFFLINE: "check the broker's log for corruption or a full disk",
     codes.LEADERLESS: "start the brokers with an eligible replica; flyq admin partitions describe lists them",
     codes.UNDER_MIN_ISR: "start the brokers that are missing: acks=all is refused until then",
+    codes.DATA_LOSS: "resend the missing records if you can, then run flyq admin partitions acknowledge-loss",
     codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
     codes.FOLLOWER_LAG: "check the follower's disk and network: it is about to leave the ISR",
     codes.REASSIGNMENT_STUCK: "start the broker, or run flyq admin partitions reassign with --throttle or --cancel",

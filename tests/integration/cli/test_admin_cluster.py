@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flyq.cli.root import run
-from flyq.metadata.commands.commands import UncleanRecover
+from flyq.metadata.commands.commands import SetFeatureLevel, UncleanRecover
 from tests.support.admin_brokers import AdminBrokers
 from tests.support.commands import Result
 
@@ -332,3 +332,39 @@ def test_raft(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     assert brokers.raft[1].leads == 1
     assert admin("raft", "transfer", 2, "-y").out == b"raft: moved (before 1, leader 2)\n"
     assert brokers.raft[1].leads == 2
+
+
+def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admin: Admin, ask: Any) -> None:
+    _, behind = lose(brokers)
+    admin("partitions", "recover", "orders", "--broker", behind, "--reason", "gone", "-y")
+    assert b"data-loss" in admin("cluster", "health").out
+    assert b"data-loss" in admin("topics", "describe", "orders").out
+    how = ("partitions", "acknowledge-loss", "orders")
+    refused = admin(*how, "-y")
+    assert refused.code != 0 and "upgrade" in refused.err + refused.out.decode()
+    for broker in (1, 2, 3):
+        brokers.metadata.register(broker, level=6)
+    assert ask(*how, "--dry-run")["results"][0]["result"] == "would be acknowledged"
+    assert admin(*how).code == 2
+    assert brokers.metadata.state("orders").data_loss_possible and brokers.metadata.image.feature_level < 6
+    assert ask(*how, "-y")["results"][0]["result"] == "acknowledged"
+    assert b"data-loss" not in admin("cluster", "health").out
+    assert "nothing to acknowledge" in admin(*how, "-y").err
+
+
+def test_health_reports_the_disk_states_in_the_metadata(brokers: AdminBrokers, admin: Admin) -> None:
+    for broker in (1, 2, 3):
+        brokers.metadata.register(broker, level=6)
+    brokers.metadata.do(SetFeatureLevel(6))
+
+    def reported():
+        with urllib.request.urlopen(f"http://{brokers.address}/v1/cluster/health") as response:
+            documents = json.load(response), json.loads(admin("cluster", "health", "--format", "json").out)
+        return [[(r["what"], r["code"]) for r in d["reasons"] if r["code"].startswith("disk-")] for d in documents]
+
+    brokers.metadata.set_disk_state(2, full=True)
+    brokers.metadata.set_disk_state(3, stalled=True)
+    assert reported() == [[("broker 2", "disk-full"), ("broker 3", "disk-stalled")]] * 2
+    brokers.metadata.set_disk_state(2)
+    brokers.metadata.set_disk_state(3)
+    assert reported() == [[], []]
