@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Protocol
-
 BROKER_FAILED = "broker-failed"
 BROKER_STOPPING = "broker-stopping"
 BROKER_STARTING = "broker-starting"
@@ -58,21 +55,3 @@ CODES = frozenset(value for name, value in list(globals().items()) if name.isupp
 
 def runbook(code: str) -> str:
     return f"docs/runbook.md#{code}"
-
-
-class DiskState(Protocol):
-    """A broker's disk, as the broker or the metadata describes it."""
-
-    @property
-    def disk_full(self) -> bool: ...
-
-    @property
-    def disk_stalled(self) -> bool: ...
-
-
-def disk_reasons(state: DiskState, reported: Collection[str] = ()) -> list[tuple[str, str]]:
-    """Return the code and text of each reason why a broker cannot write, except for codes already `reported`."""
-    found = [(DISK_FULL, "the disk is full, so the broker refuses records")] if state.disk_full else []
-    if state.disk_stalled:
-        found.append((DISK_STALLED, "the disk is hung or very slow"))
-    return [(code, text) for code, text in found if code not in reported]

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.model import reasons
+from flyq.model.disk_health import disk_reasons
 from flyq.model.ids import PartitionId
 from flyq.model.units import format_size
 
@@ -106,4 +107,4 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"
         found.append(Reason(reasons.DISK_FULL, f"the disk is {state}: {free} of {total} are free"))
-    return [*found, *map(Reason._make, reasons.disk_reasons(facts, dict(found)))]
+    return [*found, *map(Reason._make, disk_reasons(facts, dict(found)))]

@@ -17,6 +17,7 @@ from flyq.cli.common.options import confirm, dry_run_option, format_option, targ
 from flyq.cli.common.output import TABLE, Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model import reasons as codes
+from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError, UnknownApi, UsageError
 from flyq.model.reasons import runbook
 
@@ -110,7 +111,7 @@ async def _reasons(target: Target) -> list[tuple[str, str, str]]:
     found += _of_brokers(told, {broker.broker_id for broker in described.brokers if broker.fenced})
     for broker in described.brokers:
         own = [code for code, _ in told.get(broker.broker_id, [])]
-        found += [(f"broker {broker.broker_id}", *reason) for reason in codes.disk_reasons(broker, own)]
+        found += [(f"broker {broker.broker_id}", *reason) for reason in disk_reasons(broker, own)]
     registered = {broker.broker_id for broker in described.brokers}
     found += [
         (f"broker {row['node']}", codes.VOTER_MISSING, row["error"]["message"])

@@ -9,6 +9,7 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
 from flyq.model import reasons as codes
+from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.units import format_size
@@ -133,7 +134,7 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         yield Finding(ERROR, codes.BROKER_FENCED, f"broker {number}", seen, advice)
     for described in facts.cluster.brokers if facts.cluster else ():
         about = facts.brokers.get(described.broker_id, BrokerFacts()).about
-        for code, seen in codes.disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
+        for code, seen in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", seen, "see the runbook")
     for number, broker in sorted(facts.brokers.items()):
         what = f"broker {number}"

@@ -13,6 +13,7 @@ from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import error_body, json_response, whole
 from flyq.gateway.rest.groups import RestGroups
 from flyq.model import reasons as codes
+from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError
 from flyq.model.group_lag import GROUP_LATE_SECONDS
 from flyq.model.messages import broker as b
@@ -159,7 +160,7 @@ def _of_brokers(
             own = [(codes.BROKER_UNREACHABLE, answer.message)]
         else:
             own = [(reason.code, reason.text) for reason in answer.reasons]
-        found += [(name, *reason) for reason in (*own, *codes.disk_reasons(broker, dict(own)))]
+        found += [(name, *reason) for reason in (*own, *disk_reasons(broker, dict(own)))]
     return found
 
 

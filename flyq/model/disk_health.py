@@ -1,0 +1,26 @@
+"""The reasons that health checks give for a broker that cannot write."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Protocol
+
+from flyq.model import reasons
+
+
+class DiskState(Protocol):
+    """A broker's disk, as the broker or the metadata describes it."""
+
+    @property
+    def disk_full(self) -> bool: ...
+
+    @property
+    def disk_stalled(self) -> bool: ...
+
+
+def disk_reasons(state: DiskState, reported: Collection[str] = ()) -> list[tuple[str, str]]:
+    """Return the code and text of each reason why a broker cannot write, except for codes already `reported`."""
+    found = [(reasons.DISK_FULL, "the disk is full, so the broker refuses records")] if state.disk_full else []
+    if state.disk_stalled:
+        found.append((reasons.DISK_STALLED, "the disk is hung or very slow"))
+    return [(code, text) for code, text in found if code not in reported]
