@@ -64,10 +64,12 @@ class Liveness:
             engines = [node.engine for node in world.all_nodes]
             return world.now - since >= IDLE_SECONDS and all(engine and engine.at_rest for engine in engines)
 
+        # A false report may outlast the healing.
+        recovered = world.run_until(world.now + SETTLE_SECONDS, lambda: not world.consensus.image.impaired)
+        assert recovered, "B6: a disk has recovered, but is still reported as impaired"
         before = world.counts.copy()
         idle = world.run_until(world.now + SETTLE_SECONDS, is_idle)
         assert idle, f"I19: not idle after {SETTLE_SECONDS:.0f} s without requests: {dict(world.counts - before)}"
-        assert not world.consensus.image.impaired, "B6: a disk has recovered, but is still reported as impaired"
         world.counts["idle"] += 1
 
     def check_outage(self) -> None:
