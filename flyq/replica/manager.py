@@ -153,7 +153,7 @@ class PartitionManager:
         return bool(self.context.disk_full)
 
     def oldest_write_age(self) -> float:
-        """Seconds for which the oldest flush or step has been pending (B6)."""
+        """Seconds for which the oldest flush or step has been executing (B6)."""
         return 0.0 if self.driver is None else self.driver.runner.oldest_write_age()
 
     # -- start --------------------------------------------------------------------------------------------

@@ -29,7 +29,6 @@ StepDone = Callable[[PartitionId, Step, Any], None]
 class _Flush(NamedTuple):
     step: Sync
     log: Log
-    began: float
 
 
 class StepRunner:
@@ -42,7 +41,7 @@ class StepRunner:
         self._loop = asyncio.get_running_loop()
         self._queues: dict[PartitionId, deque[Step]] = {}
         self._flushes: dict[PartitionId, _Flush] = {}
-        self._began: dict[PartitionId, float] = {}
+        self._began: dict[int, float] = {}
         self._idle: dict[PartitionId, list[asyncio.Future[None]]] = {}
         self._stopped = False
 
@@ -61,9 +60,10 @@ class StepRunner:
         self._begin(partition, step)
 
     def oldest_write_age(self) -> float:
-        """Seconds for which the oldest running step or flush has been pending, or 0."""
+        """Seconds for which the oldest running step or flush has been executing, or 0. Time in a queue does not count,
+        because a failover of thousands of partitions queues that much on a healthy disk."""
         now = self._context.clock.monotonic()
-        return now - min((*self._began.values(), *(flush.began for flush in self._flushes.values())), default=now)
+        return now - min(list(self._began.values()) + self._context.flusher.running_since(), default=now)
 
     async def idle(self, partition: PartitionId) -> None:
         """Return when no step of this partition runs or waits."""
@@ -87,9 +87,15 @@ class StepRunner:
         if log is None:  # removed meanwhile
             self._next(partition)
             return
-        self._began[partition] = self._context.clock.monotonic()
-        task = self._loop.create_task(self._context.run(self._perform, log, step))
+        task = self._loop.create_task(self._context.run(self._timed, log, step))
         task.add_done_callback(partial(self._performed, partition, step))
+
+    def _timed(self, log: Log, step: Step) -> Any:
+        self._began[id(log)] = self._context.clock.monotonic()
+        try:
+            return self._perform(log, step)
+        finally:
+            del self._began[id(log)]
 
     def _perform(self, log: Log, step: Step) -> Any:
         """In a worker. What gives space back or agrees with a leader gets the ballast's when it has none itself, once
@@ -102,7 +108,6 @@ class StepRunner:
         return result
 
     def _performed(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
-        del self._began[partition]
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._context.on_fatal(_defect(partition, step, error))
@@ -136,7 +141,7 @@ class StepRunner:
         log = self._log_of(partition)
         if log is None:
             return
-        self._flushes[partition] = _Flush(step, log, self._context.clock.monotonic())
+        self._flushes[partition] = _Flush(step, log)
         try:
             self._context.flusher.submit(log, partial(self._context.call_soon, self._flushed, partition, step))
         except (StorageFailed, LogClosed):

@@ -66,6 +66,7 @@ class Flusher:
         self._order: deque[int] = deque()
         self._written_back: deque[_Request] = deque()
         self._running: set[int] = set()
+        self._began: dict[int, float] = {}
         self._closing = False
         self._failure: StorageFailed | None = None
         self._threads = [
@@ -97,6 +98,10 @@ class Flusher:
         """Why flushing has stopped for good, if it has."""
         return self._failure
 
+    def running_since(self) -> list[float]:
+        """When each sync that a thread is executing began."""
+        return list(self._began.values())
+
     def close(self) -> None:
         """Serve what was submitted, then stop the threads. Idempotent."""
         with self._changed:
@@ -119,12 +124,16 @@ class Flusher:
                 self._give_back(taken[0])
 
     def _timed(self, taken: list[_Request]) -> None:
-        if self._clock is None or self._on_sync is None:
+        if self._clock is None:
             self._serve(taken)
             return
-        began = self._clock.monotonic()
-        self._serve(taken)
-        self._on_sync(self._clock.monotonic() - began)
+        began = self._began[id(taken)] = self._clock.monotonic()
+        try:
+            self._serve(taken)
+        finally:
+            del self._began[id(taken)]
+        if self._on_sync is not None:
+            self._on_sync(self._clock.monotonic() - began)
 
     def _take(self) -> list[_Request]:
         """The next log, or all waiting ones when they are many; empty = stop."""

@@ -28,7 +28,7 @@ class Replicas(Protocol):
         ...
 
     def oldest_write_age(self) -> float:
-        """Seconds for which the oldest flush or step has been pending."""
+        """Seconds for which the oldest flush or step has been executing."""
         ...
 
 

@@ -9,7 +9,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.feature_levels import DISK_STATE_LEVEL
 
 SUSPECT_SECONDS = 0.5
-"""A write that takes this long starts the probes. It proves nothing, because it may be large or queued."""
+"""A write that takes this long starts the probes. It proves nothing, because it may be large."""
 SLOW_PROBE_SECONDS = 0.7
 """Creating a partition takes about ten flushes in a row, which must fit into the 10 s of I20."""
 SLOW_PROBES = 2
@@ -48,7 +48,7 @@ class StallDetector:
             self.stalled |= self._slow_probes >= SLOW_PROBES
 
     def tick(self, now: float, waiting: float) -> bool:
-        """Update `stalled`, and return whether to start a probe. `waiting` is the age of the oldest pending write."""
+        """Update `stalled`, and return whether to start a probe. `waiting` is the age of the oldest running write."""
         probing = 0.0 if self._probe_started is None else now - self._probe_started
         if probing >= HUNG_PROBE_SECONDS or waiting >= HUNG_WRITE_SECONDS:
             self.stalled, self._slow_at = True, now
