@@ -132,6 +132,12 @@ async def emptied_move(field, step):
         raise NoEffect("the moves had finished")
 
 
+async def _acknowledge_losses(field, step):
+    code, _, errors = await reports.command(field.cluster, "admin", "partitions", "acknowledge-loss", "--yes")
+    if code:
+        field.violation(f"{step}: acknowledge-loss exited with {code}: {errors[-300:]}")
+
+
 async def lost_replica(field, step):
     """A sole replica is wiped. The loss is reported, also after a restart, until it is acknowledged."""
     tps, node = await _create(field, step, 1), field.weak
@@ -141,6 +147,7 @@ async def lost_replica(field, step):
     if not lost:
         await _delete(field, tps)
         raise NoEffect(f"{node!r} has no partition of the topic")
+    await _acknowledge_losses(field, step)  # The metric counts those of earlier faults too.
     await node.kill()
     node.wipe()
     await node.launch()
@@ -154,11 +161,8 @@ async def lost_replica(field, step):
     await field.calm()
     witness, selects = field.cluster.others(node)[0], reports.about_loss(lost[0])
     await reports.expect_shown(field, step, witness, selects)
-    code, _, errors = await reports.command(field.cluster, "admin", "partitions", "acknowledge-loss", "--all")
-    if code:
-        field.violation(f"{step}: acknowledge-loss exited with {code}: {errors[-300:]}")
-    else:
-        await reports.expect_cleared(field, step, witness, selects)
+    await _acknowledge_losses(field, step)
+    await reports.expect_cleared(field, step, witness, selects)
     await _delete(field, tps)
 
 

@@ -12,17 +12,18 @@ from typing import NamedTuple
 from flyq.model import reasons
 from tests.support.commands import environment
 
-DATA_LOSS = "data-loss"
 SHOW_SECONDS = 30.0
 CLEAR_SECONDS = 90.0
 UNRELATED = frozenset({
     # The test's setup and load.
     reasons.PLAIN_TEXT, reasons.FILESYSTEM, reasons.RISKY_CONFIG, reasons.LOOP_LAG, reasons.CONSUMER_LAG,
     # Earlier faults can leave these behind.
-    reasons.SLOW_FSYNC, reasons.QUARANTINED, reasons.DAMAGED_DATA, reasons.COMPACTION, DATA_LOSS,
+    reasons.SLOW_FSYNC, reasons.QUARANTINED, reasons.DAMAGED_DATA, reasons.COMPACTION, reasons.DATA_LOSS,
 })  # fmt: skip
 """Codes that neither show an impaired broker nor have to clear after it has recovered."""
 _GAUGES = {
+    "flyq_cluster_brokers_impaired": reasons.DISK_STALLED,
+    "flyq_partitions_data_loss": reasons.DATA_LOSS,
     "flyq_partitions_leaderless": reasons.LEADERLESS,
     "flyq_partitions_under_min_isr": reasons.UNDER_MIN_ISR,
     "flyq_partitions_under_replicated": reasons.UNDER_REPLICATED,
@@ -137,8 +138,8 @@ def about_broker(broker):
 
 def about_loss(tp):
     """Select the problems that show that this partition lost records. Metrics do not name the partition."""
-    name = re.compile(rf"(?<![\w.-]){re.escape(str(tp))}\b|^broker \d+$|^flyq_")
-    return lambda problem: problem.code == DATA_LOSS and bool(name.search(problem.text))
+    name = re.compile(rf"(?<![\w.-]){re.escape(str(tp))}\b|^flyq_partitions_data_loss$")
+    return lambda problem: problem.code == reasons.DATA_LOSS and bool(name.search(problem.text))
 
 
 def about_availability(problem):

@@ -42,7 +42,7 @@ async def test_what_was_acknowledged_survives_chaos(tmp_path: Path) -> None:
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_an_impaired_cluster_serves_reports_and_converges(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    kinds = ["emptied-log", "emptied-move", "quiet-full" if privileged else "quiet-dead"]
+    kinds = ["emptied-move", "lost-replica", "quiet-hung", "quiet-full" if privileged else "quiet-dead"]
     plan = Plan(SEED, kinds, steps=len(kinds), limits=Limits(hold=0, service=25))
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations
