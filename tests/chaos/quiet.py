@@ -133,7 +133,8 @@ async def emptied_move(field, step):
 
 
 async def _acknowledge_losses(field, step):
-    code, _, errors = await reports.command(field.cluster, "admin", "partitions", "acknowledge-loss", "--yes")
+    arguments = "admin", "partitions", "acknowledge-loss", "--regex", ".*", "--yes"
+    code, _, errors = await reports.command(field.cluster, *arguments)
     if code:
         field.violation(f"{step}: acknowledge-loss exited with {code}: {errors[-300:]}")
 
