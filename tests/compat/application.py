@@ -1,4 +1,4 @@
-"""An application written against the released API: `application ACTION DIRECTORY`. It runs on either version."""
+"""An application written against the API of 0.1.0: `application ACTION DIRECTORY`. It runs on every version."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import itertools
 import json
 import sys
 import tomllib
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -138,27 +139,39 @@ async def resume(client: Client, directory: Path) -> None:
 
 
 async def load(client: Client, directory: Path, topic: str) -> None:
-    """Produce and consume until input ends, then verify the log. Answer each input line after further progress."""
     await client.admin.create_topics({topic: {"num_partitions": 3}})
-    acknowledged: dict[tuple[int, int], bytes] = {}
-    consumed: dict[tuple[int, int], bytes | None] = {}
+    async with (
+        client.producer() as producer,
+        client.consumer(topic, group_id=topic, auto_offset_reset="earliest") as consumer,
+    ):
+        await run_load(client, topic, producer, consumer)
+
+
+async def run_load(client: Client, topic: str, producer: Any, consumer: Any) -> None:
+    """Produce and consume until input ends, then verify the log. Respond to each input line after further progress.
+
+    The producer and the consumer are native or aiokafka's.
+    """
+    acknowledged: dict[tuple[int, int], tuple] = {}
+    consumed: dict[tuple[int, int], tuple] = {}
     stopping = asyncio.Event()
 
+    def contents(records: Iterable[Any]) -> dict[tuple[int, int], tuple]:
+        return {(r.partition, r.offset): (r.key, r.value, list(r.headers)) for r in records}
+
     async def produce() -> None:
-        async with client.producer() as producer:
-            while not stopping.is_set():
-                batch = [(b"k%d" % n, b"%09d" % (len(acknowledged) + n)) for n in range(20)]
-                for (_, value), result in zip(batch, await producer.send_many(topic, batch), strict=True):
-                    assert isinstance(result, flyq.RecordMetadata), result
-                    assert acknowledged.setdefault((result.partition, result.offset), value) == value
-                await asyncio.sleep(0.02)
+        while not stopping.is_set():
+            batch = [(b"k%d" % n, b"%09d" % (len(acknowledged) + n), [("n", b"%d" % n)]) for n in range(20)]
+            sent = [await producer.send(topic, value, key=key, headers=headers) for key, value, headers in batch]
+            for record, delivery in zip(batch, sent, strict=True):
+                result = await delivery
+                assert acknowledged.setdefault((result.partition, result.offset), record) == record
+            await asyncio.sleep(0.02)
 
     async def consume() -> None:
-        async with client.consumer(topic, group_id=topic, auto_offset_reset="earliest") as consumer:
-            while not producing.done() or len(consumed) < len(acknowledged):
-                for record in itertools.chain(*(await consumer.getmany(timeout_ms=200)).values()):
-                    consumed[record.partition, record.offset] = record.value
-                progress.set()
+        while not producing.done() or len(consumed) < len(acknowledged):
+            consumed.update(contents(itertools.chain(*(await consumer.getmany(timeout_ms=200)).values())))
+            progress.set()
 
     progress, requests = asyncio.Event(), asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
@@ -173,7 +186,7 @@ async def load(client: Client, directory: Path, topic: str) -> None:
             print("progress")
         stopping.set()
     records = await read(client, topic)
-    assert {(record.partition, record.offset): record.value for record in records} == acknowledged == consumed
+    assert contents(records) == acknowledged == consumed
     for key in {record.key for record in records}:
         values = [record.value for record in records if record.key == key]
         assert values == sorted(values), key

@@ -1,10 +1,18 @@
 """Fixtures of the compatibility tests."""
 
+import functools
+from collections.abc import Callable
+
 import pytest
 
-from tests.compat.versions import Version, extract_release
+from tests.compat.versions import RELEASES, Version, extract_release
 
 
 @pytest.fixture(scope="session")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Version:
-    return extract_release(tmp_path_factory.mktemp("release"))
+def extract(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Version]:
+    return functools.cache(lambda name: extract_release(tmp_path_factory.mktemp("release"), name))
+
+
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest, extract: Callable[[str], Version]) -> Version:
+    return extract(request.param)

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from flyq.app.config import load_settings
+from flyq.host.ports import free_ports
 from flyq.security.tls.port_tls import client_tls
 from tests.compat.versions import Version
 from tests.support.cluster import Node, ProcessCluster
@@ -29,8 +30,31 @@ async def start(version: Version, *nodes: Node) -> None:
         await node.ready()
 
 
+async def replace(cluster: ProcessCluster, version: Version, *nodes: Node) -> None:
+    """Restart brokers one at a time with another version."""
+    for node in nodes:
+        assert await node.stop() == 0
+        await start(version, node)
+        await cluster.in_sync()
+
+
+def unused_ports(cluster: ProcessCluster, count: int) -> list[int]:
+    """Return free ports that no stopped broker is configured to use."""
+    configured = "".join(path.read_text() for path in cluster.folder.glob("*/flyq.toml"))
+    return [port for port in free_ports(count + 10) if str(port) not in configured][:count]
+
+
+def enable_kafka(cluster: ProcessCluster, *nodes: Node) -> list[int]:
+    """Configure the Kafka listener for the next start, and return its ports."""
+    ports = unused_ports(cluster, len(nodes))
+    for node, port in zip(nodes, ports, strict=True):
+        with (node.folder / "flyq.toml").open("a") as file:
+            file.write(f"\n[kafka]\nenabled = true\nport = {port}\n")
+    return ports
+
+
 @contextlib.asynccontextmanager
-async def deploy(version: Version, directory: Path, kind: str) -> AsyncIterator[ProcessCluster]:
+async def deploy(version: Version, directory: Path, kind: str, *, kafka: bool = False) -> AsyncIterator[ProcessCluster]:
     """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates."""
     cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)
     if kind == "standalone":
@@ -39,6 +63,8 @@ async def deploy(version: Version, directory: Path, kind: str) -> AsyncIterator[
         (node.folder / "flyq.toml").write_text(f'[broker]\ndata_dir = "data"\n[listen]\nport = {node.port}\n')
     else:
         await _initialize(version, cluster)
+    if kafka:
+        enable_kafka(cluster, *cluster.nodes.values())
     try:
         await start(version, *cluster.nodes.values())
         yield cluster

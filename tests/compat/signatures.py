@@ -1,4 +1,4 @@
-"""Describe the public Python API and the command line. Run as a module, it prints `signatures.json`.
+"""Describe the Python API, commands, settings, routes and metrics. `signatures RELEASE` prints the pinned file.
 
 A parameter is written `name` if positional and `-name` if keyword-only, with a trailing `?` if optional.
 """
@@ -9,21 +9,42 @@ import enum
 import inspect
 import json
 import pkgutil
+import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import click
 
+import flyq
+from flyq.app.config import BrokerConfig
 from flyq.cli.root import root
+from flyq.telemetry.catalogue import METRICS
 
-PATHS = [line for line in Path(__file__).with_name("public_api.txt").read_text().splitlines() if line[0] != "#"]
 # FlyQ creates these objects, so their constructors are private.
 NO_CONSTRUCTOR = {"Admin", "Client", "Connection", "Consumer", "Delivery", "GroupConsumer", "Producer", "SendResults"}
-NAME_ONLY = {"flyq.replica.partition.Partition"}
+NAME_ONLY = ("flyq.replica.partition.Partition", "flyq.testing.pytest_plugin.")
 SPECIAL_METHODS = {f"__{name}__" for name in ("aenter", "aiter", "await", "call", "enter", "getitem", "iter", "len")}
 
 Entry = tuple[str, list[str]]
+
+
+def public_paths(release: str) -> Iterator[str]:
+    """Yield the paths that `release` and its predecessors made public."""
+    for section in re.split(r"^# ", Path(__file__).with_name("public_api.txt").read_text(), flags=re.MULTILINE)[2:]:
+        name, *paths = section.split()
+        for path in paths:
+            if not path.endswith(".*"):
+                yield path
+                continue
+            module = pkgutil.resolve_name(path[:-2])
+            classes = [
+                key for key, found in inspect.getmembers(module, inspect.isclass) if issubclass(found, Exception)
+            ]
+            yield from (path[:-1] + key for key in getattr(module, "__all__", classes))
+        if name == release:
+            return
 
 
 def parameters(target: Any) -> list[str]:
@@ -53,6 +74,7 @@ def python_entries(path: str) -> Iterator[Entry]:
         if issubclass(target, Exception):
             # `except` clauses depend on the bases.
             yield f"{path} bases", [f"-{base.__name__}?" for base in target.__mro__[1:-3]]
+            yield f"{path} code {getattr(target, 'code', None)}", []
             if len(classes) > 1:
                 return
         fields = getattr(target, "__struct_fields__", ())  # pinned by the constructor
@@ -78,9 +100,20 @@ def command_entries(name: str, command: click.Command) -> Iterator[Entry]:
             yield from command_entries(f"{name} {child}", command.get_command(context, child))
 
 
-def describe() -> dict[str, list[str]]:
-    entries = [entry for path in PATHS if path not in NAME_ONLY for entry in python_entries(path)]
-    return dict([*entries, *command_entries("$ flyq", root)])
+def broker_entries() -> Iterator[Entry]:
+    for section in BrokerConfig.__struct_fields__:
+        yield f"[{section}]", [f"-{key}?" for key in getattr(BrokerConfig(), section).__struct_fields__]
+    source = "".join(path.read_text() for path in Path(flyq.__file__).with_name("gateway").rglob("*.py"))
+    for method, route in sorted(re.findall(r'web\.(get|post)\(\s*"(.+?)"', source)):
+        yield f"{method.upper()} {route}", []
+    for metric in METRICS.values():
+        yield f"{metric.kind} {metric.name}", [f"-{label}" for label in metric.labels]
+
+
+def describe(release: str) -> dict[str, list[str]]:
+    paths = [path for path in public_paths(release) if not path.startswith(NAME_ONLY)]
+    entries = [entry for path in paths for entry in python_entries(path)]
+    return dict([*entries, *command_entries("$ flyq", root), *broker_entries()])
 
 
 def is_compatible(old: list[str], new: list[str]) -> bool:
@@ -97,4 +130,5 @@ def is_compatible(old: list[str], new: list[str]) -> bool:
 
 
 if __name__ == "__main__":
-    print("{\n" + ",\n".join(f"{json.dumps(name)}: {json.dumps(p)}" for name, p in describe().items()) + "\n}")
+    lines = (f"{json.dumps(name)}: {json.dumps(p)}" for name, p in describe(sys.argv[1]).items())
+    print("{\n" + ",\n".join(lines) + "\n}")

@@ -6,9 +6,10 @@ import sys
 import pytest
 
 from flyq._aliases import ALIASES
-from tests.compat.signatures import PATHS
-from tests.compat.versions import HERE
+from tests.compat.signatures import public_paths
+from tests.compat.versions import CURRENT, HERE
 
+PATHS = list(public_paths(CURRENT.name))
 TYPES = (HERE / "public_types.txt").read_text().splitlines()[1:]
 FORMS = {
     "from": "from {module} import {name} as found",

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, TIMEOUT, Version
+from tests.compat.versions import CURRENT, TIMEOUT, Version, on_releases
 from tests.support.cluster import ProcessCluster
 
 
@@ -17,6 +17,7 @@ async def write_then_read(cluster: ProcessCluster, partitions: int, value: bytes
         assert [(await consumer.getone()).value for _ in range(partitions)] == [value] * partitions
 
 
+@on_releases("0.1.0")
 async def test_start_offsets_across_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "cluster") as cluster, asyncio.timeout(TIMEOUT):
         client = await cluster.client()

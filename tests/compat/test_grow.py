@@ -1,4 +1,4 @@
-"""The documented growth procedures, on directories that the release wrote before it was killed."""
+"""The documented growth procedures, on directories that a release wrote before it was killed."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ async def test_three_to_five(release: Version, tmp_path: Path) -> None:
         grown = config.read_bytes()
         config.write_bytes((one.folder / "flyq.toml.before-grow").read_bytes())
         assert "Editing the list" in await refusal(one)
-        assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
+        if release.name == "0.1.0":
+            assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
         config.write_bytes(grown)
 
         for node in (adopt(cluster, 4), adopt(cluster, 5), one, two):

@@ -7,15 +7,13 @@ from pathlib import Path
 import pytest
 
 from flyq import FlyqError, TopicPartition
-from flyq.host.ports import free_ports
 from flyq.kafka.tables import acls as a
 from flyq.kafka.tables import cluster as k
 from flyq.kafka.tables import configs as c
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
-from tests.compat.deployment import deploy
-from tests.compat.test_kafka_records import upgrade
-from tests.compat.versions import Version
+from tests.compat.deployment import deploy, enable_kafka, replace
+from tests.compat.versions import CURRENT, Version, on_releases
 from tests.support.kafka import raw_client
 
 TOPICS = [
@@ -25,14 +23,13 @@ TOPICS = [
 ACLS = [a.AclBinding(5, "tx", 3, "User:ann", "*", 4, 3), a.AclBinding(4, "kafka-cluster", 3, "User:ann", "*", 12, 3)]
 
 
+@on_releases("0.1.0")
 async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "cluster") as cluster:
         await (await cluster.client()).admin.create_topics(["old"])
         first, *others = cluster.nodes.values()
-        [port] = free_ports(1)
-        with (first.folder / "flyq.toml").open("a") as file:
-            file.write(f"\n[kafka]\nenabled = true\nport = {port}\n")
-        await upgrade(cluster, first)
+        [port] = enable_kafka(cluster, first)
+        await replace(cluster, CURRENT, first)
         async with raw_client(f"{first.host}:{port}", cluster.tls) as raw:
             await raw.call(SaslHandshakeRequest("PLAIN"))
             await raw.call(SaslAuthenticateRequest(f"\0admin\0{cluster.access.password}".encode()))
@@ -49,7 +46,7 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
                     await client.admin.reassign_partitions({TopicPartition("old", 0): [1]})
                 with pytest.raises(FlyqError, match="upgrade"):
                     await client.admin.add_broker(4)
-            await upgrade(cluster, *others)
+            await replace(cluster, CURRENT, *others)
             await raw.call(a.CreateAclsRequest())  # waits until this broker knows of the last upgrade
             assert await errors() == [None] * 4
             await raw.call(t.CreatePartitionsRequest([t.NewPartitions("assigned", 2, [t.NewReplicas([3, 2])])]))

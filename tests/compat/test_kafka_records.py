@@ -13,8 +13,8 @@ from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.builder import encode_batch
 from flyq.records.reader import read_records
-from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, Version
+from tests.compat.deployment import deploy, replace
+from tests.compat.versions import CURRENT, Version, on_releases
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.kafka_batches import (
     CODECS,
@@ -27,19 +27,13 @@ from tests.support.kafka_batches import (
 )
 
 
-async def upgrade(cluster: ProcessCluster, *nodes: Node) -> None:
-    for node in nodes:
-        await node.stop()
-        await start(CURRENT, node)
-        await cluster.in_sync()
-
-
 async def forwarding(cluster: ProcessCluster, node: Node) -> ClientConnection:
     connection = await cluster.open(node, 30)
     await connection.start_call(apis.API_VERSIONS, ApiVersionsRequest(forward=True))
     return connection
 
 
+@on_releases("0.1.0")
 async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "cluster") as cluster:
         client = await cluster.client()
@@ -57,18 +51,18 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
             with closing(await forwarding(cluster, entry)) as connection:
                 return await client._open_cluster().retrying(lambda: fetch_batches(connection, topic_id, *formats))
 
-        await upgrade(cluster, entry)
+        await replace(cluster, CURRENT, entry)
         await produce(encode_batch([1], [b"old"], [b"v"]))
         assert [record.key for record in read_records(await fetch(2, 3))] == [b"old"]
         with pytest.raises(InvalidBatch, match="format 3, not 2"):
             await produce(kafka_batch(sample(5)))
 
-        await upgrade(cluster, leader)
+        await replace(cluster, CURRENT, leader)
         assert [record.key for record in kafka_records(await fetch(2))] == [b"old"]
         with closing(await cluster.open(leader, 30)) as direct, pytest.raises(NotAvailable, match=f"{last.node_id}$"):
             await produce_batch(direct, topic_id, kafka_batch(sample(5)))
 
-        await upgrade(cluster, last)
+        await replace(cluster, CURRENT, last)
         for codec in CODECS:
             await produce(kafka_batch(sample(5, timestamp=-1), codec))
         records = kafka_records(await fetch(2))

@@ -10,12 +10,13 @@ import pytest
 import flyq
 from flyq.model.limits import MAX_TOPIC_NAME
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, Version
+from tests.compat.versions import CURRENT, Version, on_releases
 
 TOPIC = "x" * MAX_TOPIC_NAME
 
 
 @pytest.mark.parametrize("change", ["add partitions", "delete"])
+@on_releases("0.1.0")
 async def test_the_directory_starts(release: Version, tmp_path: Path, change: str) -> None:
     async with deploy(release, tmp_path, "standalone") as cluster:
         node, client = cluster.nodes[1], await cluster.client()

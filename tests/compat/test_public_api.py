@@ -1,29 +1,32 @@
-"""Released import paths, signatures, commands and flags still exist."""
+"""Released import paths, signatures, commands, flags, settings, routes and metrics still exist."""
 
 import json
 import pkgutil
 
 import pytest
 
-from tests.compat.signatures import PATHS, describe, is_compatible
-from tests.compat.versions import HERE, Version
+from tests.compat.signatures import describe, is_compatible, public_paths
+from tests.compat.versions import CURRENT, HERE, RELEASES, Version
 
-PINNED = json.loads((HERE / "signatures.json").read_text())
+
+def pinned(name: str) -> dict[str, list[str]]:
+    return json.loads((HERE / f"signatures-{name}.json").read_text())
 
 
 def test_import_paths_resolve() -> None:
-    for path in PATHS:
+    for path in public_paths(CURRENT.name):
         assert pkgutil.resolve_name(path) is not None
 
 
-def test_released_calls_and_commands_still_fit() -> None:
-    current = describe()
-    assert not PINNED.keys() - current.keys()
-    assert not {name: (old, current[name]) for name, old in PINNED.items() if not is_compatible(old, current[name])}
+@pytest.mark.parametrize("name", RELEASES)
+def test_released_calls_and_commands_still_fit(name: str) -> None:
+    released, current = pinned(name), describe(name)
+    assert not released.keys() - current.keys()
+    assert not {key: (old, current[key]) for key, old in released.items() if not is_compatible(old, current[key])}
 
 
 async def test_pinned_signatures_are_those_of_the_release(release: Version) -> None:
-    assert json.loads(await release.run("signatures")) == PINNED
+    assert json.loads(await release.run("signatures", release.name)) == pinned(release.name)
 
 
 @pytest.mark.parametrize(

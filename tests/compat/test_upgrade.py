@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import json
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, TIMEOUT, Version
+from tests.compat.deployment import deploy, replace, start
+from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, Version
 from tests.support.cluster import ProcessCluster
 
 
@@ -34,8 +37,14 @@ async def assert_healthy(cluster: ProcessCluster) -> None:
     assert not list(cluster.folder.glob("*/data/set-aside/*"))
 
 
-@pytest.mark.parametrize("shutdown", ["clean", "kill"])
-@pytest.mark.parametrize("kind", ["standalone", "cluster"])
+@pytest.mark.parametrize(
+    ("release", "kind", "shutdown"),
+    [
+        *itertools.product(["0.1.0"], ["standalone", "cluster"], ["clean", "kill"]),
+        ("0.2.0", "standalone", "kill"),  # test_stored_state.py and the rolling upgrade cover its clusters
+    ],
+    indirect=["release"],
+)
 async def test_released_data_opens_whole(release: Version, tmp_path: Path, kind: str, shutdown: str) -> None:
     async with deploy(release, tmp_path, kind) as cluster:
         await release.run("application", "populate", tmp_path)
@@ -68,6 +77,12 @@ async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, 
         assert await cli("consume events --where header.source=cli") == "one\ntwo\nthree\n"
         assert await cli("tail events -n 1") == "three\n"
         assert "events" in await cli("admin groups describe readers")
+        if release.name in KAFKA_RELEASES:
+            await cli("admin partitions reassign events -p 0 --replicas 3,1 --wait --yes")
+            await cli(f"admin backup create {tmp_path}/backup")
+            await cli("admin topics delete events --yes")
+            await cli(f"admin backup restore {tmp_path}/backup events --yes")
+            assert await cli("consume events -o start -e") == "one\ntwo\nthree\n"
         await assert_healthy(cluster)
         assert await cli("admin cluster health") == "healthy\n"
 
@@ -78,32 +93,58 @@ async def wait_for_progress(*loads: asyncio.subprocess.Process) -> None:
         assert await asyncio.wait_for(load.stdout.readline(), TIMEOUT) == b"progress\n"
 
 
+async def doctor_on_versions(cluster: ProcessCluster) -> tuple[str, str]:
+    config = cluster.folder / "client.toml"
+    async with CURRENT.spawn("flyq", "doctor", "--format", "json", "--config", config) as doctor:
+        output, _ = await asyncio.wait_for(doctor.communicate(), TIMEOUT)
+    [finding] = [finding for finding in json.loads(output)["findings"] if finding["code"] == "versions"]
+    return finding["severity"], finding["seen"]
+
+
 async def test_rolling_upgrade_under_load(release: Version, tmp_path: Path) -> None:
-    async with deploy(release, tmp_path, "cluster") as cluster:
+    kafka = release.name in KAFKA_RELEASES
+    clients = [(release, "application"), (CURRENT, "application"), *[(CURRENT, "kafka_application")] * kafka]
+    async with deploy(release, tmp_path, "cluster", kafka=kafka) as cluster, contextlib.AsyncExitStack() as stack:
         await release.run("application", "populate", tmp_path)
         before = await dump(release, cluster)
-        async with (
-            release.spawn("application", "load", tmp_path, "old-client") as old,
-            CURRENT.spawn("application", "load", tmp_path, "new-client") as new,
-        ):
-            await wait_for_progress(old, new)
-            for node in cluster.nodes.values():
-                assert await node.stop() == 0
-                await wait_for_progress(old, new)
-                await start(CURRENT, node)
-                await cluster.in_sync()
-                await change_metadata(cluster, node.node_id)
-                await wait_for_progress(old, new)
-            for load in (old, new):
-                load.stdin.close()
-                assert await asyncio.wait_for(load.wait(), TIMEOUT) == 0
+        loads = [
+            await stack.enter_async_context(version.spawn(module, "load", tmp_path, f"load-{number}"))
+            for number, (version, module) in enumerate(clients)
+        ]
+        await wait_for_progress(*loads)
+        one, two, three = cluster.nodes.values()
+        # The first broker is rolled back once, after it has led the metadata as the current version.
+        for node, version in ((one, CURRENT), (one, release), (two, CURRENT), (one, CURRENT), (three, CURRENT)):
+            assert await node.stop() == 0
+            await wait_for_progress(*loads)
+            await start(version, node)
+            await cluster.in_sync()
+            await change_metadata(cluster, node.node_id)
+            await wait_for_progress(*loads)
+            if node is two:
+                assert await doctor_on_versions(cluster) == ("warning", f"{release.name}: 1, 3; {CURRENT.name}: 2")
+        for load in loads:
+            load.stdin.close()
+            assert await asyncio.wait_for(load.wait(), TIMEOUT) == 0
         assert await dump(release, cluster) == before
         await release.run("application", "resume", tmp_path)
+        await assert_healthy(cluster)
+        assert await doctor_on_versions(cluster) == ("ok", f"{CURRENT.name} everywhere")
+
+
+async def test_three_versions_in_one_cluster(extract: Callable[[str], Version], tmp_path: Path) -> None:
+    async with deploy(extract("0.1.0"), tmp_path, "cluster") as cluster:
+        await (await cluster.client()).admin.create_topics(["t"])
+        await replace(cluster, extract("0.2.0"), cluster.nodes[2])
+        assert await doctor_on_versions(cluster) == ("warning", "0.1.0: 1, 3; 0.2.0: 2")
+        await replace(cluster, CURRENT, cluster.nodes[3])
+        assert await doctor_on_versions(cluster) == ("warning", f"0.1.0: 1; 0.2.0: 2; {CURRENT.name}: 3")
+        await change_metadata(cluster, 3)
         await assert_healthy(cluster)
 
 
 async def change_metadata(cluster: ProcessCluster, controller: int) -> None:
-    """Make the remaining released brokers apply commands from an upgraded controller and a current client."""
+    """Make brokers of other versions apply commands from this controller and a current client."""
     client, topic = await cluster.client(), f"Mixed-{controller}"
     async with asyncio.timeout(TIMEOUT):
         if (await client.admin.describe_cluster()).controller != controller:

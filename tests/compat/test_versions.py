@@ -4,8 +4,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from packaging.version import parse
 
-from tests.compat.versions import CURRENT, RELEASE_COMMIT, Version, extract_release
+from tests.compat.versions import CURRENT, RELEASES, Version, extract_release
 
 
 def git(*arguments: str | Path) -> list[str]:
@@ -13,7 +14,7 @@ def git(*arguments: str | Path) -> list[str]:
 
 
 def test_extracted_files_match_the_commit(release: Version) -> None:
-    entries = [line.split() for line in git("ls-tree", "-r", RELEASE_COMMIT, "flyq")]
+    entries = [line.split() for line in git("ls-tree", "-r", RELEASES[release.name], "flyq")]
     assert entries
     assert git("hash-object", *(release.root / entry[3] for entry in entries)) == [entry[2] for entry in entries]
 
@@ -29,6 +30,11 @@ def test_missing_commit_fails_only_in_ci(
     ci: str, outcome: type[BaseException], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CI", ci)
+    monkeypatch.setitem(RELEASES, "missing", "1" * 40)
     with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match="full git clone") as raised:
-        extract_release(tmp_path, "1" * 40)
+        extract_release(tmp_path, "missing")
     assert raised.type is outcome
+
+
+def test_the_working_tree_has_a_higher_version_than_every_release() -> None:
+    assert parse(CURRENT.name) > max(map(parse, RELEASES))

@@ -1,4 +1,4 @@
-"""Run the released code or the working tree in a subprocess."""
+"""Run a release or the working tree in a subprocess."""
 
 from __future__ import annotations
 
@@ -13,9 +13,15 @@ from pathlib import Path
 
 import pytest
 
+from flyq.version import __version__
 from tests.support.commands import ROOT, environment
 
-RELEASE_COMMIT = "bc789f83d479341dafe3b8af5cef83f9604a4964"
+RELEASES = {
+    "0.1.0": "bc789f83d479341dafe3b8af5cef83f9604a4964",
+    "0.2.0": "c8ffd932d52587c30ff4dcc683cecb1eced34e09",
+}
+KAFKA_RELEASES = list(RELEASES)[1:]
+"""The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
@@ -26,6 +32,7 @@ class Version:
 
     root: Path
     python: str = sys.executable
+    name: str = __version__
 
     def command(self, module: str, *arguments: object) -> list[str]:
         """Return the command that runs `flyq` or a module of this directory."""
@@ -59,8 +66,14 @@ class Version:
 CURRENT = Version(ROOT)
 
 
-def extract_release(target: Path, commit: str = RELEASE_COMMIT) -> Version:
+def on_releases(*names: str) -> pytest.MarkDecorator:
+    """Limit the `release` fixture, which otherwise takes every release in turn."""
+    return pytest.mark.parametrize("release", names, indirect=True)
+
+
+def extract_release(target: Path, name: str) -> Version:
     """Extract the released package. Without the commit, skip the test, or fail it in CI."""
+    commit = RELEASES[name]
     try:
         archive = subprocess.run(["git", "-C", ROOT, "archive", commit, "flyq"], capture_output=True, check=True)
     except (FileNotFoundError, subprocess.CalledProcessError) as error:
@@ -68,4 +81,4 @@ def extract_release(target: Path, commit: str = RELEASE_COMMIT) -> Version:
         report = pytest.fail if os.environ.get("CI") else pytest.skip
         report(f"needs a full git clone with the released commit {commit[:7]}: {detail}")
     subprocess.run(["tar", "-x", "-C", target], input=archive.stdout, check=True)
-    return Version(target)
+    return Version(target, name=name)

@@ -1,0 +1,67 @@
+"""HTTP responses keep a release's JSON fields and metric series."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.compat.deployment import deploy, replace
+from tests.compat.test_public_api import pinned
+from tests.compat.versions import CURRENT, Version
+from tests.support.cluster import ProcessCluster
+
+ARGUMENTS = {"{name}": "orders", "{group:[^/]+}": "billing", "/lookup": "/lookup?field=key&value=k1"}
+STREAMS = {"/v1/binary", "/v1/live"}
+
+
+def fields(document: object, path: str) -> Iterator[str]:
+    if isinstance(document, dict):
+        for key, value in document.items():
+            yield f"{path}.{key}"
+            if key != "gaps":  # listed only while an index is being built
+                yield from fields(value, f"{path}.{key}")
+    elif isinstance(document, list):
+        for item in document:
+            yield from fields(item, path)
+
+
+async def observe(release: Version, cluster: ProcessCluster) -> set[str]:
+    """Return the JSON fields of the release's GET routes, and the metric names with their labels."""
+    node, found = cluster.nodes[1], set()
+    for route in (key.removeprefix("GET ") for key in pinned(release.name)):
+        if (route.startswith("/v1/") and route not in STREAMS) or route in ("/livez", "/readyz", "/healthz"):
+            path = route
+            for placeholder, value in ARGUMENTS.items():
+                path = path.replace(placeholder, value)
+            status, body = await node.get(path, 30)
+            assert status == 200, (path, body)
+            found.update(fields(json.loads(body), route))
+    _, text = await node.get("/metrics", 30)
+    for family in text_string_to_metric_families(text):
+        found.update(f"{sample.name} {sorted(sample.labels)}" for sample in family.samples)
+    return found
+
+
+async def test_fields_and_series_remain(release: Version, tmp_path: Path) -> None:
+    async with deploy(release, tmp_path, "standalone") as cluster:
+        await release.run("application", "populate", tmp_path)
+        # Some series exist only after activity, so both versions are observed after a restart.
+        await replace(cluster, release, cluster.nodes[1])
+        admin = (await cluster.client()).admin
+        await admin.create_topics(["before"])  # an event for /v1/activity
+        released = await observe(release, cluster)
+        assert {"/v1/groups/{group:[^/]+}.offsets.lag", "flyq_build_info ['version']"} <= released
+        await replace(cluster, CURRENT, cluster.nodes[1])
+        await admin.create_topics(["after"])
+
+        async def complete() -> bool:
+            released.difference_update(await observe(release, cluster))
+            return not released
+
+        try:
+            await cluster.until(complete, "every released field has appeared")
+        except TimeoutError:
+            raise AssertionError(f"missing: {sorted(released)}") from None
