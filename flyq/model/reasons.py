@@ -13,6 +13,7 @@ QUORUM = "quorum"
 VOTER_MISSING = "voter-missing"
 RAFT_BEHIND = "raft-behind"
 WRITER_STALLED = "writer-stalled"
+METADATA_DIFFERS = "metadata-differs"
 
 OFFLINE = "offline"
 LEADERLESS = "leaderless"

@@ -6,12 +6,14 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, Links, Partitions
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.membership import Membership
+from flyq.broker.cluster.metadata_check import MetadataCheck, RecentImages, check_not_marked, mark
 from flyq.broker.cluster.metadata_watch import MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
@@ -105,7 +107,8 @@ class ClusterControlPlane(ControlPlane):
         self._node.disk.on_full = lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve)
         self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
         self.consensus = self._consensus
-        self.raft = NodeRaft(self._node)
+        self._metadata_check = self._new_metadata_check()
+        self.raft = NodeRaft(self._node, self.differing_brokers)
         self.frames = parts.network
         self.calls = parts.network
         self.bounded = self._consensus.within
@@ -121,9 +124,17 @@ class ClusterControlPlane(ControlPlane):
         self._dispatcher.serve(Method.BEAT, self._membership.answer_beat)
         self._dispatcher.serve(Method.PROPOSE, self._consensus.answer_propose)
         self._dispatcher.serve(Method.BARRIER, self._consensus.answer_barrier)
+        self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False
+
+    def _new_metadata_check(self) -> MetadataCheck:
+        context, parts = self._context, self._parts
+        images = RecentImages(lambda: (self._node.driver.applied, self.machine.image))
+        self._node.subscribe(images.on_applied, images.on_restored)
+        store = partial(mark, context.fs, context.data_dir)
+        return MetadataCheck(self._me, parts.voters, images, parts.network, context.clock, store, context.on_failure)
 
     # -- start ----------------------------------------------------------------------------------------------
 
@@ -132,6 +143,7 @@ class ClusterControlPlane(ControlPlane):
         context, journal = self._context, f"{self._raft_dir}/journal"
         if not self._others and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
+        await asyncio.to_thread(check_not_marked, context.fs, context.data_dir)
         await asyncio.to_thread(self._voter_check.check_directory)
         await super().start()
         self._started = True
@@ -141,6 +153,7 @@ class ClusterControlPlane(ControlPlane):
             await asyncio.to_thread(self._voter_check.store)
         await self._parts.network.start(self._dispatcher)
         self._membership.start()
+        self._metadata_check.start()
 
     def follow(self, partitions: Partitions) -> None:
         super().follow(partitions)
@@ -256,6 +269,9 @@ class ClusterControlPlane(ControlPlane):
             reasons.append("the controller is not responding to this broker's heartbeats")
         return reasons
 
+    def differing_brokers(self) -> Mapping[int, int]:
+        return self._metadata_check.differing()
+
     def links(self) -> Links:
         network = self._parts.network
         brokers = {*self._parts.voters, *self.machine.image.brokers}
@@ -289,6 +305,7 @@ class ClusterControlPlane(ControlPlane):
 
     async def stop(self) -> None:
         await self._disk.stop()
+        await self._metadata_check.stop()
         await self._membership.stop()
         await self._controller_proposals.stop()
         try:

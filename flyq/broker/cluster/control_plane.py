@@ -132,6 +132,10 @@ class ControlPlane(ABC):
         """The reasons why the broker cannot serve as a member of its cluster."""
         return ()
 
+    def differing_brokers(self) -> Mapping[int, int]:
+        """By broker, the index at which its metadata differed from this broker's (M13)."""
+        return {}
+
     def links(self) -> Links:
         return Links(1, 0, 0)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from flyq.model.errors import InvalidRequest, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
@@ -94,8 +95,8 @@ class SingleRaft:
 class NodeRaft:
     """A node of a cluster."""
 
-    def __init__(self, node: ClusterNode) -> None:
-        self._node = node
+    def __init__(self, node: ClusterNode, differing: Callable[[], Iterable[int]] = tuple) -> None:
+        self._node, self._differing = node, differing
 
     def _machine(self) -> Machine:
         return self._node.driver.engine.machine
@@ -121,6 +122,7 @@ class NodeRaft:
             writer_stalled=status.writer_stalled,
             voters=[VoterInfo(voter, matched.get(voter, -1)) for voter in voters],
             observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
+            differs_from=list(self._differing()),
         )
 
     @property

@@ -44,6 +44,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """Partition directories that the metadata does not account for."""
     removal_errors: Sequence[str] = ()
     """Why directories of deleted partitions are still on disk."""
+    differing_brokers: Mapping[int, int] = {}
+    """By broker, the index at which its metadata differed from this broker's."""
     disk_full: bool = False
     disk_stalled: bool = False
 
@@ -91,6 +93,8 @@ def not_ready(facts: HealthFacts) -> list[Reason]:
 def not_healthy(facts: HealthFacts) -> list[Reason]:
     """Reasons to look at it; empty = healthy."""
     found = not_ready(facts)
+    for broker, index in facts.differing_brokers.items():
+        found.append(Reason(reasons.METADATA_DIFFERS, f"broker {broker} has different metadata at index {index}"))
     for partition_id, reason in sorted(facts.offline.items())[:_SHOWN]:
         found.append(Reason(reasons.OFFLINE, f"partition {partition_id} is offline: {reason}"))
     if len(facts.offline) > _SHOWN:

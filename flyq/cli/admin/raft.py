@@ -28,7 +28,8 @@ def raft() -> None:
 def status(target: Target, form: str) -> None:
     """Show the state that each Raft node reports.
 
-    A node that does not respond has an error in its row.
+    A node that does not respond has an error in its row. DIFFERS FROM lists the nodes that had different metadata at
+    the same index.
     """
 
     async def work() -> dict[int, DescribeRaftResponse | FlyqError]:
@@ -47,6 +48,7 @@ def status(target: Target, form: str) -> None:
         Column("BEHIND", "behind", number=True),
         Column("SNAPSHOT", "base", number=True),
         Column("VOTES", "votes", lambda on: "yes" if on else "no"),
+        Column("DIFFERS FROM", "differs_from", lambda nodes: ",".join(map(str, nodes)) or "-"),
         Column("ERROR", "error", lambda error: str(error["message"])),
     )
     emit(form, {"nodes": rows}, rows, columns)
@@ -80,6 +82,7 @@ def node_rows(found: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[s
                 "lease": answer.has_lease if answer else None,
                 "pending_proposals": answer.pending_proposals if answer else None,
                 "writer_stalled": answer.writer_stalled if answer else None,
+                "differs_from": answer.differs_from if answer else None,
                 "error": error_document(error) if isinstance(error, FlyqError) else _never(node, found),
             }
         )

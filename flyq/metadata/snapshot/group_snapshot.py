@@ -110,7 +110,7 @@ def _partition_fields(partition: OffsetsPartition) -> list[Any]:
         partition.leader_epoch,
         partition.next_offset,
         partition.epochs,
-        [_group_fields(group_id, group) for group_id, group in sorted(partition.groups.items(), key=_first)],
+        [group_fields(group_id, group) for group_id, group in sorted(partition.groups.items(), key=_first)],
         [(t.group, t.topic_id, t.partition, t.log_offset, t.time_ms) for t in partition.tombstones],
     ]
 
@@ -119,7 +119,8 @@ def _first(item: tuple[Any, Any]) -> Any:
     return item[0]
 
 
-def _group_fields(group_id: bytes, group: GroupState) -> list[Any]:
+def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
+    """The group as plain values."""
     members = [
         [
             m.member_id,

@@ -96,11 +96,8 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 def encode_image(image: MetadataImage) -> bytes:
     """The snapshot of `image`."""
-    brokers = [_broker_fields(broker) for _, broker in sorted(image.brokers.items())]
-    topics = [
-        [t.name, t.topic_id, dict(t.configs), t.created_ms, [_partition_fields(p) for p in t.partitions]]
-        for _, t in sorted(image.topics_by_id.items())
-    ]
+    brokers = [broker_fields(broker) for _, broker in sorted(image.brokers.items())]
+    topics = [topic_fields(topic) for _, topic in sorted(image.topics_by_id.items())]
     producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
     content = [image.cluster_id, image.index, brokers, topics, dict(image.configs), producers, image.feature_level]
     groups = None if image.groups is None else groups_fields(image.groups)
@@ -114,7 +111,13 @@ def encode_image(image: MetadataImage) -> bytes:
     return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
 
 
-def _broker_fields(b: BrokerState) -> list[Any]:
+def topic_fields(t: TopicState) -> list[Any]:
+    """The topic as plain values."""
+    return [t.name, t.topic_id, dict(t.configs), t.created_ms, [_partition_fields(p) for p in t.partitions]]
+
+
+def broker_fields(b: BrokerState) -> list[Any]:
+    """The broker as plain values."""
     endpoints = {name: [at.host, at.port] for name, at in b.endpoints.items()}
     disk = [b.disk_full, b.disk_stalled]
     return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level, *(disk if any(disk) else [])]

@@ -266,7 +266,8 @@ class VoterInfo(Message):
 
 class DescribeRaftResponse(Message):
     """`role`: `leader`, `candidate`, `follower` ...; `full` False = it rejoins and does not vote. Indexes of entries:
-    `base` (all before is in the snapshot), `durable`, `last`, `commit`; `applied` is the last command applied."""
+    `base` (all before is in the snapshot), `durable`, `last`, `commit`; `applied` is the last command applied.
+    `differs_from`: the brokers whose metadata had another checksum at the same index."""
 
     node_id: int
     role: str
@@ -283,6 +284,7 @@ class DescribeRaftResponse(Message):
     writer_stalled: bool = False
     voters: list[VoterInfo] = field(default_factory=list)
     observers: list[VoterInfo] = field(default_factory=list)
+    differs_from: list[int] = field(default_factory=list)
 
 
 class TransferRaftRequest(Message):

@@ -31,6 +31,8 @@ class Method(IntEnum):
     """A client's request for partitions that the other one leads."""
     WAIT_SERVING = 5
     """Answer when these partitions can be written, as far as you lead them."""
+    COMPARE_METADATA = 6
+    """To a voter: the checksum of its metadata at an index (M13)."""
 
 
 class Quota:

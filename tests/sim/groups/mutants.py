@@ -374,14 +374,14 @@ def o5_snapshots_lose_tombstones() -> Patches:
 @mutant
 def o5_snapshots_lose_log_offsets() -> Patches:
     """O5: entries come back at offsets that are counted anew."""
-    fields = snapshot._group_fields
+    fields = snapshot.group_fields
 
     def at_the_start(group_id: bytes, group: Any) -> list[Any]:
         row = fields(group_id, group)
         row[4] = [(*entry[:9], place) for place, entry in enumerate(row[4])]
         return row
 
-    yield snapshot, "_group_fields", at_the_start
+    yield snapshot, "group_fields", at_the_start
 
 
 @mutant

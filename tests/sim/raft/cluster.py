@@ -26,7 +26,7 @@ from flyq.raft.machine_types import (
     Tick,
     Truncate,
 )
-from flyq.raft.messages import Append, Message, SnapshotChunk, decode, encode
+from flyq.raft.messages import Append, AppendReply, Message, SnapshotChunk, decode, encode
 from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Checker, Violation, demand
 from tests.sim.raft.config import MS, SECOND, Swarm, swarm
@@ -204,6 +204,8 @@ class Cluster:
             self._check_lease(node)
         for peer, message in ready.messages:
             self.checker.sent(node.number, node.disk, node.full_on_disk, peer, message)
+            if node.reinstalled and isinstance(message, AppendReply):
+                demand(message.rejoin, f"RF22: node {node.number} was reinstalled and counts without a rejoin")
             if peer >= len(self.voters):
                 demand(isinstance(message, Append | SnapshotChunk), f"RF20: observer {peer} is sent {message}")
             self.send(node, self.nodes[peer], message)

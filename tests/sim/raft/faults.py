@@ -153,8 +153,8 @@ class FaultyCluster(Cluster):
         self.count("reinstalled")
         node.fs.heal()  # they belonged to the old disk
         node.initialise()
-        node.full_on_disk, node.interrupted = True, []
-        node.incarnation = self.rng.choice((0, node.incarnation))  # RF19 does not always notice
+        # The incarnation keeps rising, so that RF19 does not notice.
+        node.full_on_disk, node.reinstalled, node.interrupted = True, True, []
 
     def _may_lose(self, node: Node) -> bool:
         """A voter that has not voted yet may still have to rejoin, so it counts as lost."""

@@ -61,6 +61,8 @@ class Node:
         self.seen_commit = 0
         self.starts = 0
         self.full_on_disk = True
+        self.reinstalled = False
+        """From a reinstallation until the node has removed its marker."""
 
     def initialise(self) -> None:
         self.fs.make_dirs("/d")
@@ -86,6 +88,7 @@ class Node:
         self.disk.load(boot)
         self.ahead = copy.deepcopy(self.disk)
         self.full_on_disk = boot.full
+        self.reinstalled &= boot.full
         self.machine = self.make(config, boot, self.clock(now), self.rng.random)
         self.chain = self._chain_of(boot)
         self.snapshot_index = self.snapshot_asked = self.chain.index
@@ -142,7 +145,7 @@ class Node:
         """What was written says whether this is a full member."""
         for step in group:
             if isinstance(step, SetMarker):
-                self.full_on_disk = step.full
+                self.full_on_disk, self.reinstalled = step.full, False
 
     def wipe(self, folder: str) -> None:
         """Another, empty disk."""

@@ -6,8 +6,14 @@ import random
 
 import pytest
 
+from flyq.raft.core.leader import Leader
+from flyq.raft.core.library import Library
+from tests.sim.raft.checks import Violation
+from tests.sim.raft.config import quiet
+from tests.sim.raft.faults import FaultyCluster
 from tests.sim.raft.mutants import EDITS, MUTANTS, hunt
 from tests.sim.raft.run import run_seed
+from tests.support.mutation import Edit
 from tests.support.seed import FIRST
 
 QUICK = (
@@ -63,3 +69,16 @@ def test_every_mutant_applies_to_the_current_source(name: str) -> None:
 def test_a_rule_switched_off_is_caught(name: str) -> None:
     assert name in MUTANTS
     assert hunt(name, FIRST, 400) is not None, f"{name} was not caught: python -m tests.sim.raft.mutants --only {name}"
+
+
+def test_the_service_check_finds_a_leader_that_waits_for_its_hung_disk() -> None:
+    def check() -> None:
+        cluster = FaultyCluster(3, world=quiet())  # this seed blocks the leader
+        cluster.heal()
+        cluster.check_service()
+
+    check()
+    stays = Edit(Leader, "tick", "self._state.writer_stalled and", "False and")
+    waits = Edit(Library, "advance_commit", "max([state.durable,", "min([state.durable,")
+    with stays.applied(), waits.applied(), pytest.raises(Violation, match="no commit for 10 s"):
+        check()

@@ -1,0 +1,204 @@
+"""Compare this broker's metadata with the voters' at the same Raft index, and stop if a majority has another (M13).
+
+COMPARE_METADATA: body `[1, index, checksum]`; response `[checksum]` at that index, or `[null]` if the state at that
+index is not available. The version changes with the definition of the checksum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.host.clock import Clock
+from flyq.host.filesystem import Buffer, FileSystem, write_durably
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.machine import Outcome
+from flyq.metadata.snapshot.checksum import ImageChecksum
+from flyq.model import cbor, reasons
+from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, UnsupportedVersion
+from flyq.replica.peers.calls import Method
+
+_log = logging.getLogger("flyq.broker")
+
+VERSION = 1
+DIFFERS_FILE = "metadata-differs"
+"""In the data directory. It holds the reason why the broker stopped, and prevents the next start."""
+
+CHECKPOINT_ENTRIES = 256
+"""Busy brokers are rarely at the same index, so all keep the image at multiples of this."""
+_CHECKPOINTS = 8
+_FIRST_SECONDS, _INTERVAL_SECONDS, _CALL_SECONDS = 0.5, 5.0, 2.0
+_SLICE_SECONDS = 0.002
+_CPU_SHARE = 0.01
+"""Checks become less frequent if checksums take more of the time than this."""
+
+
+def check_not_marked(fs: FileSystem, data_dir: str) -> None:
+    """Raise `CorruptState` if an earlier run found that the directory's metadata differs. Blocks."""
+    if fs.exists(path := f"{data_dir}/{DIFFERS_FILE}"):
+        raise CorruptState(f"{path} exists: {fs.read_bytes(path).decode(errors='replace').strip()}")
+
+
+def mark(fs: FileSystem, data_dir: str, reason: str) -> None:
+    """Prevent the next start. Blocks."""
+    try:
+        write_durably(fs, f"{data_dir}/{DIFFERS_FILE}", f"{reason}\n".encode())
+    except OSError as error:
+        _log.error("could not write %s in %s: %s", DIFFERS_FILE, data_dir, error)
+
+
+class RecentImages:
+    """The images at recent Raft indexes. Subscribe `on_applied` and `on_restored` before Raft starts.
+
+    `current` returns the index of the last applied entry, which may be a no-op, and the image.
+    """
+
+    def __init__(self, current: Callable[[], tuple[int, MetadataImage]]) -> None:
+        self.current = current
+        self.checkpoints: deque[tuple[int, MetadataImage]] = deque(maxlen=_CHECKPOINTS)
+        self._last_command = 0
+
+    def on_applied(self, index: int, outcome: Outcome) -> None:
+        """Keep the image from before the command, if it was the image at a checkpoint."""
+        checkpoint = (index - 1) // CHECKPOINT_ENTRIES * CHECKPOINT_ENTRIES
+        if checkpoint and checkpoint >= self._last_command:
+            self.checkpoints.append((checkpoint, outcome.before))
+        self._last_command = index
+
+    def on_restored(self, index: int) -> None:
+        """The images between the last command and the snapshot are unknown."""
+        self._last_command = index
+
+    def at(self, index: int) -> MetadataImage | None:
+        """The image after entry `index`, if it is still known."""
+        applied, image = self.current()
+        return image if self._last_command <= index <= applied else dict(self.checkpoints).get(index)
+
+
+class MetadataCheck:
+    """Runs on the event loop from `start` to `stop`. `mark` stores the reason before `on_failure` stops the broker."""
+
+    def __init__(
+        self,
+        broker_id: int,
+        voters: Sequence[int],
+        images: RecentImages,
+        calls: Calls,
+        clock: Clock,
+        mark: Callable[[str], None],
+        on_failure: Callable[[FlyqError], None],
+    ) -> None:
+        self._others = [voter for voter in voters if voter != broker_id]
+        self._majority = len(voters) // 2 + 1
+        self._images, self._calls, self._clock = images, calls, clock
+        self._mark, self._on_failure = mark, on_failure
+        self._checksum = ImageChecksum()
+        self._differing: dict[int, int] = {}
+        self._busy_seconds = 0.0
+        self._task: asyncio.Task[None] | None = None
+
+    def differing(self) -> dict[int, int]:
+        """By broker, the index at which its metadata last differed from this broker's, unless it has matched since."""
+        removed = self._images.current()[1].roster.removed if self._differing else ()
+        return {peer: index for peer, index in sorted(self._differing.items()) if peer not in removed}
+
+    def start(self) -> None:
+        """Begin to compare periodically."""
+        if self._others:
+            self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-metadata-check")
+
+    async def stop(self) -> None:
+        """Idempotent."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self) -> None:
+        interval = _FIRST_SECONDS  # a difference most often begins with a start
+        while True:
+            busy, self._busy_seconds = self._busy_seconds, 0.0
+            await asyncio.sleep(max(interval, busy / _CPU_SHARE))
+            interval = min(2 * interval, _INTERVAL_SECONDS)
+            if (reason := await self.compare()) is not None:
+                # A hung disk must not keep the broker serving.
+                await asyncio.wait([asyncio.create_task(asyncio.to_thread(self._mark, reason))], timeout=_CALL_SECONDS)
+                self._on_failure(CorruptState(reason))
+                return
+
+    async def compare(self) -> str | None:
+        """Compare once, and return the reason if this broker must stop."""
+        for use_checkpoint in (False, True):
+            if use_checkpoint and not self._images.checkpoints:
+                break
+            index, image = self._images.checkpoints[-1] if use_checkpoint else self._images.current()
+            own = await self._compute(image)
+            found = await asyncio.gather(
+                *(self._ask(peer, index, own) for peer in self._others), return_exceptions=True
+            )
+            checksums = {peer: each for peer, each in zip(self._others, found, strict=True) if isinstance(each, int)}
+            for checksum, count in Counter(checksums.values()).items():
+                if checksum != own and count >= self._majority:
+                    majority = ", ".join(str(peer) for peer, each in checksums.items() if each == checksum)
+                    return (
+                        f"this broker's metadata at index {index} differs from that of voters {majority}, probably "
+                        "because a data directory was restored or copied. Keep this directory: it may hold "
+                        f"acknowledged data that the others lack. See {reasons.runbook(reasons.METADATA_DIFFERS)}"
+                    )
+            if None not in found:  # a voter that is down or older has no checkpoint either
+                break
+        return None
+
+    async def _ask(self, peer: int, index: int, own: int) -> int | None:
+        body = cbor.encode([VERSION, index, own])
+        response, _ = await self._calls.call(peer, Method.COMPARE_METADATA, body, timeout=_CALL_SECONDS)
+        (checksum,) = _decode(response, tuple[int | None])
+        if checksum is None:
+            return None
+        self._record(peer, index, equal=checksum == own)
+        return int(checksum)
+
+    async def respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+        """Handle COMPARE_METADATA. Raises `InvalidRequest`, `MalformedCbor` or `UnsupportedVersion`."""
+        version, index, checksum = _decode(body, tuple[int, int, int])
+        if version != VERSION:
+            raise UnsupportedVersion(f"this broker does not support version {version} of the metadata checksum")
+        image, own = self._images.at(index), None
+        if image is not None:
+            own = await self._compute(image)
+            self._record(peer, index, equal=checksum == own)
+        return cbor.encode([own]), ()
+
+    def _record(self, peer: int, index: int, *, equal: bool) -> None:
+        known = self._differing.get(peer)
+        if not equal:
+            self._differing[peer] = max(index, known or 0)
+            if known is None:
+                fields = {"event": "metadata_differs"}
+                _log.error("broker %d has different metadata at index %d", peer, index, extra={"fields": fields})
+        elif known is not None and index >= known:
+            del self._differing[peer]
+
+    async def _compute(self, image: MetadataImage) -> int:
+        steps, began = self._checksum.compute(image), self._clock.monotonic()
+        while True:
+            try:
+                next(steps)
+            except StopIteration as done:
+                return int(done.value)
+            if (spent := self._clock.monotonic() - began) >= _SLICE_SECONDS:
+                self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)  # the process may have been paused
+                await asyncio.sleep(0)
+                began = self._clock.monotonic()
+
+
+def _decode(body: bytes, shape: Any) -> Any:
+    try:
+        return msgspec.convert(cbor.decode(body), shape)
+    except msgspec.ValidationError as error:
+        raise InvalidRequest(f"invalid metadata comparison: {error}") from None

@@ -1,0 +1,72 @@
+"""A checksum of the metadata image that brokers compare (M13).
+
+It is the sum of the hashes of the image's parts, as the snapshot stores them, so neither their order nor a restart
+changes it. Offset tombstones are left out: how many are kept at the limit depends on when a snapshot was loaded. So is
+the image's index, which their expiry changes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from typing import TypeAlias
+
+import msgspec
+
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.snapshot.group_snapshot import group_fields
+from flyq.metadata.snapshot.security_snapshot import security_fields
+from flyq.metadata.snapshot.snapshot import broker_fields, topic_fields
+
+_Part: TypeAlias = tuple[tuple[str, object], object, Callable[[], object]]
+"""A key, the immutable value, and a function that returns its fields."""
+
+_encode = msgspec.json.Encoder(order="deterministic").encode
+
+
+class ImageChecksum:
+    """Remembers the parts of the last image, and hashes only the topics and groups that have changed since."""
+
+    def __init__(self) -> None:
+        self._hashes: dict[tuple[str, object], tuple[object, int]] = {}
+        self._last: tuple[MetadataImage, int] | None = None
+
+    def compute(self, image: MetadataImage) -> Generator[None, None, int]:
+        """Return a 62-bit checksum. Yields after each part, so that the caller can pause."""
+        if self._last is not None and self._last[0] is image:
+            return self._last[1]
+        hashes, total = {}, 0
+        for key, value, fields in _parts(image):
+            known = self._hashes.get(key)
+            if known is None or known[0] is not value:
+                digest = hashlib.blake2b(_encode([key[0], fields()]), digest_size=8).digest()
+                known = value, int.from_bytes(digest)
+            hashes[key] = known
+            total = (total + known[1]) % 2**62
+            yield
+        self._hashes, self._last = hashes, (image, total)
+        return total
+
+
+def _parts(image: MetadataImage) -> Iterator[_Part]:
+    producers = image.producers
+    yield ("cluster", None), image, partial(_cluster_fields, image)
+    yield ("producers", None), producers, lambda: [producers.next_id, list(producers.epochs.items())]
+    yield ("security", None), image.security, partial(security_fields, image.security)
+    for topic in image.topics_by_id.values():
+        yield ("topic", topic.topic_id), topic, partial(topic_fields, topic)
+    for partition in image.groups.partitions if image.groups is not None else ():
+        for group_id, group in partition.groups.items():
+            yield ("group", group_id), group, partial(group_fields, group_id, group)
+
+
+def _cluster_fields(image: MetadataImage) -> list[object]:
+    offsets_partitions = image.groups.partitions if image.groups is not None else ()
+    return [
+        image.feature_level,
+        dict(image.configs),
+        [broker_fields(broker) for _, broker in sorted(image.brokers.items())],
+        [sorted(ids) for ids in (image.roster.added, image.roster.draining, image.roster.removed)],
+        [(each.coordinator, each.leader_epoch, each.next_offset) for each in offsets_partitions],
+    ]
