@@ -292,7 +292,8 @@ class Faults:
         require(world.run_until(world.now + SERVICE_SECONDS, balanced), "service: the group is not rebalanced")
         if not member.member.owned:
             return
-        member.dead = True
+        member.dead = world.rng.random() < 0.5  # otherwise it lives on, but its heartbeats are lost
+        member.silent = (world.now, float("inf"))
         restarted = self.start(SERVICE, ["a"], b"i")
         self._require_commit(restarted, "a restarted static member")
         require(restarted.member.owned == member.member.owned, "service: a static member lost its partitions")
