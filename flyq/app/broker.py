@@ -23,8 +23,10 @@ from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.messages.broker import CertificateInfo
+from flyq.model.topic_config import parse_topic_config
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.maintenance.indexer import IndexerSettings
@@ -213,6 +215,7 @@ class Broker:
             clock=self._clock,
             logins=core.logins,
             tls=None if self._tls is None else self._tls.now,
+            expiry_ms=lambda topic: _expiry_ms(core.image, topic),
         )
 
     async def _listen_for_kafka(self, core: BrokerCore, counts: GatewayCounts, host: str) -> dict[str, BrokerEndpoint]:
@@ -247,3 +250,8 @@ def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tup
     if parsed is None or parsed[1] == 0:
         raise ConfigError(f"{key}: {text[:100]!r} is not host:port")
     return parsed[0], parsed[1] or port
+
+
+def _expiry_ms(image: MetadataImage, name: str) -> int | None:
+    topic = image.topic(name)
+    return None if topic is None else parse_topic_config(image.effective_configs(topic)).expiry_ms

@@ -5,20 +5,26 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Container
 
+from flyq.model.messages.broker import ExpiredInfo
 from flyq.model.request import StageTimer
 from flyq.telemetry.catalogue import described
 from flyq.telemetry.metrics import Cell, HistogramCell, Metrics
+
+_MAX_EXPIRED_TOPICS = 100
 
 
 class TopicCells:
     """Traffic of one topic."""
 
-    __slots__ = ("received_bytes", "received_records", "sent_bytes")
+    __slots__ = ("expired_at_ms", "expired_records", "received_bytes", "received_records", "sent_bytes")
 
     def __init__(self, received_bytes: Cell, received_records: Cell, sent_bytes: Cell) -> None:
         self.received_bytes = received_bytes
         self.received_records = received_records
         self.sent_bytes = sent_bytes
+        self.expired_records = 0
+        """Records that were older than `retention.ms` when they arrived."""
+        self.expired_at_ms = 0
 
 
 class BrokerMetrics:
@@ -55,6 +61,15 @@ class BrokerMetrics:
                 self._received_bytes.cell(name), self._received_records.cell(name), self._sent_bytes.cell(name)
             )
         return cells
+
+    def expired_on_arrival(self) -> list[ExpiredInfo]:
+        """The topics that have received expired records, latest first."""
+        found = [
+            ExpiredInfo(name, cells.expired_records, cells.expired_at_ms)
+            for name, cells in self._topics.items()
+            if cells.expired_records
+        ]
+        return sorted(found, key=lambda info: -info.last_ms)[:_MAX_EXPIRED_TOPICS]
 
     def forget_topic(self, name: str) -> None:
         if self._topics.pop(name, None) is not None:

@@ -72,6 +72,7 @@ class Gateway:
         clock: Clock | None = None,
         logins: Logins | None = None,
         tls: Callable[[], PortTls] | None = None,
+        expiry_ms: Callable[[str], int | None] = lambda topic: None,
     ) -> None:
         """`logins` None = nobody is asked who he is; `tls` None = plain text, else what the next connection gets."""
         self._registry = registry
@@ -84,6 +85,7 @@ class Gateway:
         self._logins = logins
         self._who = HttpAuthenticator(logins) if logins is not None else None
         self._tls = tls
+        self._expiry_ms = expiry_ms
         self.live = LiveStreams(registry, self._who.known) if self._who is not None else LiveStreams(registry)
         self._runner: web.AppRunner | None = None
         self._server: asyncio.Server | TlsAcceptor | None = None
@@ -150,7 +152,7 @@ class Gateway:
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
                 *Rest(self._registry.handler, self._clock.wall_ms).routes(),
-                *RestProduce(self._registry, self._clock.wall_ms).routes(),
+                *RestProduce(self._registry, self._clock.wall_ms, self._expiry_ms).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *Assets().routes(),
             ]

@@ -47,6 +47,7 @@ COORDINATOR = "coordinator"
 CONSUMER_LAG = "consumer-lag"
 COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
+EXPIRED_ON_ARRIVAL = "expired-on-arrival"
 RISKY_CONFIG = "risky-config"
 NOT_TOLD = "not-told"
 

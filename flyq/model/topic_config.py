@@ -83,6 +83,12 @@ class TopicConfig(msgspec.Struct, frozen=True):
         return "delete" in self.cleanup_policy
 
     @property
+    def expiry_ms(self) -> int | None:
+        """The age at which retention deletes records, or None if they never expire."""
+        expires = self.deletes and self.retention_ms != FOREVER and self.retention_strategy != "none"
+        return self.retention_ms if expires else None
+
+    @property
     def compacts(self) -> bool:
         """Is the latest record of each key kept, and what it supersedes removed (S8)?"""
         return "compact" in self.cleanup_policy

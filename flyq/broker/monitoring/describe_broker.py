@@ -85,6 +85,7 @@ class DescribeBrokerHandler:
                 certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
                 accelerator=accelerator.ENABLED,
+                expired=context.metrics.expired_on_arrival(),
             ),
             (metrics,) if metrics else (),
         )

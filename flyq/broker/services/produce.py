@@ -139,8 +139,12 @@ class ProduceHandler:
     def _count(self, partition: ServedPartition, size: int, batches: Batches) -> None:
         cells = self._metrics.topic(partition.topic)
         cells.received_bytes.value += size
+        now_ms, config = self._context.wall_ms(), partition.config
         for _, header in batches:
             cells.received_records.value += header.record_count
+            if header.max_timestamp < now_ms - config.retention_ms and config.expiry_ms is not None:
+                cells.expired_records += header.record_count
+                cells.expired_at_ms = now_ms
 
     def _append_checked(
         self, partition: ServedPartition, data: memoryview, batches: Batches, acks: int, leader_epoch: int

@@ -11,7 +11,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY, UNREACHABLE
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.doctor import brokers, cluster
+from flyq.cli.doctor import brokers, cluster, expiry
 from flyq.cli.doctor.bundle import files, pack
 from flyq.cli.doctor.facts import Facts, collect
 from flyq.cli.doctor.finding import Finding, by_severity
@@ -36,6 +36,7 @@ CHECKS = (
     cluster.compaction,
     cluster.indexes,
     cluster.configurations,
+    expiry.expired_on_arrival,
     cluster.failed_checks,
 )
 

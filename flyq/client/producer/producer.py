@@ -391,6 +391,7 @@ class Producer(Generic[K, V]):
             UnknownTopic: The topic does not exist. Nothing was sent.
             UsageError: The partition does not exist. Nothing was sent.
             ClientClosed: The producer is closed.
+            TimeoutError: Only in `flyq.sync`: its `timeout` expired. Some records may still be delivered.
         """
         if not isinstance(records, (list, tuple)):
             check_records(records)

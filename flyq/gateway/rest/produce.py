@@ -13,7 +13,7 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.request_body import Body, BodyReader, defer_continue
 from flyq.gateway.responses import error_body, json_response, status_of
-from flyq.gateway.rest.produce_input import PartitionWrite, parse_records, plan_writes
+from flyq.gateway.rest.produce_input import PartitionWrite, expiry_warning, parse_records, plan_writes
 from flyq.gateway.upgrade import peer_of
 from flyq.host.clock import stopwatch
 from flyq.model import limits
@@ -33,7 +33,11 @@ _INLINE_BYTES = 2 * limits.KIB
 class RestProduce:
     """Produces records on behalf of HTTP clients."""
 
-    def __init__(self, registry: ConnectionRegistry, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, registry: ConnectionRegistry, wall_ms: Callable[[], int], expiry_ms: Callable[[str], int | None]
+    ) -> None:
+        """`expiry_ms` returns the age at which a topic's records are deleted, if they are."""
+        self._expiry_ms = expiry_ms
         self._registry = registry
         self._wall_ms = wall_ms
         self._ask = RequestDispatcher(registry.handler)
@@ -56,10 +60,10 @@ class RestProduce:
             raise InvalidRequest("this request takes no query parameters; set key and partition in each record")
         async with self._bodies.read(request, peer) as body:
             if len(body.data) <= _INLINE_BYTES:
-                writes = self._plan(body, topic)
+                writes, warning = self._plan(body, topic)
             else:
                 async with self._parser:
-                    writes = await asyncio.to_thread(self._plan, body, topic)
+                    writes, warning = await asyncio.to_thread(self._plan, body, topic)
                 # Checked now, because the response to a write must not be replaced by an error.
                 if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
                     raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
@@ -68,12 +72,15 @@ class RestProduce:
                 results += await self._write(
                     peer, topic, writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST], body
                 )
-            return _response(topic.name, writes, results)
+            return _response(topic.name, writes, results, warning)
 
-    def _plan(self, body: Body, topic: m.TopicInfo) -> list[PartitionWrite]:
-        records = parse_records(body.data, self._wall_ms())
+    def _plan(self, body: Body, topic: m.TopicInfo) -> tuple[list[PartitionWrite], str | None]:
+        now_ms = self._wall_ms()
+        records = parse_records(body.data, now_ms)
         body.data = bytearray()
-        return plan_writes(records, topic)
+        backdated = any(record.timestamp < now_ms for record in records)
+        warning = expiry_warning(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
+        return plan_writes(records, topic), warning
 
     async def _write(
         self, peer: Peer, topic: m.TopicInfo, writes: list[PartitionWrite], body: Body
@@ -103,7 +110,9 @@ def _is_command_line_form(request: web.Request) -> bool:
     )
 
 
-def _response(topic: str, writes: list[PartitionWrite], results: list[m.ProduceResult]) -> web.Response:
+def _response(
+    topic: str, writes: list[PartitionWrite], results: list[m.ProduceResult], warning: str | None
+) -> web.Response:
     rows: dict[int, dict[str, Any]] = {}
     errors: list[FlyqError] = []
     for write, result in zip(writes, results, strict=True):
@@ -116,6 +125,8 @@ def _response(topic: str, writes: list[PartitionWrite], results: list[m.ProduceR
             for offset, position in enumerate(write.positions, result.base_offset):
                 rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written"}
     body = {"topic": topic, "records": [rows[position] for position in range(len(rows))]}
+    if warning is not None:
+        body["warning"] = warning
     if not errors:
         return json_response(body)
     cause = min(errors, key=lambda error: error.retriable)

@@ -162,6 +162,21 @@ def _record(item: Raw, now_ms: int) -> InputRecord:
     return InputRecord(key, value, headers, timestamp, partition, record_size(key, value, headers))
 
 
+def expiry_warning(records: list[InputRecord], now_ms: int, expiry_ms: int | None) -> str | None:
+    """Return a warning if retention may delete some of these records as soon as they are written."""
+    if expiry_ms is None:
+        return None
+    expired = [position for position, record in enumerate(records) if record.timestamp < now_ms - expiry_ms]
+    if not expired:
+        return None
+    timestamp = records[expired[0]].timestamp
+    advice = "timestamps are milliseconds, not seconds" if timestamp < 10**10 else "raise retention.ms to keep them"
+    return (
+        f"{len(expired)} of {len(records)} records are older than the topic's retention.ms={expiry_ms} and may be "
+        f"deleted within minutes; record {expired[0]} has the timestamp {timestamp}: {advice}"
+    )
+
+
 def plan_writes(records: list[InputRecord], topic: TopicInfo) -> list[PartitionWrite]:
     """Partition and encode records as a producer does. Raises `UnknownPartition` or `RecordTooLarge`."""
     partitioner = PARTITIONERS.get(topic.partitioner or DEFAULT_PARTITIONER)(Random())

@@ -41,6 +41,14 @@ class ReasonInfo(Message):
     text: str
 
 
+class ExpiredInfo(Message):
+    """A topic's records, since the broker started, whose whole batch was older than `retention.ms` on arrival."""
+
+    topic: str
+    records: int
+    last_ms: int
+
+
 class DescribeBrokerResponse(Message):
     """-1 and empty text = not known. `wall_ms` is the clock when it answers; `level` what it could speak,
     `feature_level` what the cluster does; `encrypted` says whether its links to other brokers are, `exposed` whether
@@ -70,3 +78,4 @@ class DescribeBrokerResponse(Message):
     certificates: list[CertificateInfo] = field(default_factory=list)
     reasons: list[ReasonInfo] = field(default_factory=list)
     accelerator: bool = False
+    expired: list[ExpiredInfo] = field(default_factory=list)

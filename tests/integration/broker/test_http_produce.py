@@ -3,10 +3,12 @@
 import asyncio
 import gzip
 import json
+import time
 import tracemalloc
 from collections.abc import AsyncIterator
 from io import BytesIO
 from typing import Any
+from unittest.mock import ANY
 
 import aiohttp
 import pytest
@@ -37,7 +39,7 @@ async def test_records_are_stored_exactly_and_can_be_copied(rig: Any) -> None:
     exact = b'{"n": 1.10,  "big": 123456789012345678901234567890, "e": 1e999}'
     assert await post(rig, b' {"value": %s , "key": 7, "headers": {"a": "b"}, "timestamp": 0}' % exact) == (
         200,
-        {"topic": "t", "records": [{"partition": 0, "offset": 0, "outcome": "written"}]},
+        {"topic": "t", "records": [{"partition": 0, "offset": 0, "outcome": "written"}], "warning": ANY},
     )
     await post(rig, [{"value": None, "key": {"base64": "/w=="}, "headers": [["a", None], ["a", ""]]}])
     lines = '{"value": "é"}\r\n\r\n{"value": "", "partition": 9, "offset": 3}\r\n'
@@ -53,6 +55,19 @@ async def test_records_are_stored_exactly_and_can_be_copied(rig: Any) -> None:
     await post(rig, (await rig.http("/v1/topics/t/records"))[1], "copy")
     assert (await rig.fetch("copy"))[1] == records
     assert 'flyq_requests_total{api="produce",error="0"} 5' in (await rig.http("/metrics"))[1]
+
+
+async def test_records_that_are_expired_on_arrival_cause_a_warning(rig: Any) -> None:
+    await rig.create("t")
+    await rig.create("forever", retention_ms="-1")
+    await rig.create("compacted", cleanup_policy="compact")
+    now = int(time.time())
+    recent, in_seconds = ({"key": "k", "value": "v", "timestamp": at} for at in ((now - 60) * 1000, now))
+    status, body = await post(rig, [recent, in_seconds])
+    assert status == 200 and body["warning"].startswith("1 of 2 records")
+    assert f"record 1 has the timestamp {now}: timestamps are milliseconds" in body["warning"]
+    for topic, record in (("t", recent), ("forever", in_seconds), ("compacted", in_seconds)):
+        assert (await post(rig, record, topic))[1].keys() == {"topic", "records"}
 
 
 async def test_keys_go_where_the_producer_puts_them(rig: Any) -> None:
