@@ -136,7 +136,11 @@ async def _ask_all(client: Client, facts: Facts, seconds: float, tls: SSLContext
         "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
         "indexes": (_indexes(client), []),
     }
-    answers = await asyncio.gather(*(_asked(facts, what, *question) for what, question in questions.items()))
+    known = facts.cluster.brokers if facts.cluster is not None else []
+    answers, facts.advertised = await asyncio.gather(
+        asyncio.gather(*(_asked(facts, what, *question) for what, question in questions.items())),
+        asyncio.gather(*(probe(Address(at.host, at.port), seconds, at.broker_id, tls) for at in known)),
+    )
     raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.behind, compaction, indexes = (
         answers
     )
@@ -153,10 +157,6 @@ async def _ask_all(client: Client, facts: Facts, seconds: float, tls: SSLContext
         facts.brokers[broker] = answer
     for broker, copies in compaction.items():
         facts.compaction += [] if isinstance(copies, FlyqError) else [(broker, one.info) for one in copies]
-    known = facts.cluster.brokers if facts.cluster is not None else []
-    facts.advertised = list(
-        await asyncio.gather(*(probe(Address(at.host, at.port), seconds, at.broker_id, tls) for at in known))
-    )
 
 
 async def _asked(facts: Facts, what: str, question: Awaitable[Any], otherwise: Any = None) -> Any:

@@ -37,7 +37,7 @@ def test_a_topics_life(flyq: Flyq, topic: str) -> None:
     assert described["configs"]["retention.ms"] == {"value": "604800000", "origin": "topic"}
     assert described["configs"]["segment.bytes"]["origin"] == "default"
     assert [set(part) for part in described["partitions"]] == [
-        {"partition", "leader", "leader_epoch", "replicas", "isr"}
+        {"partition", "leader", "leader_epoch", "replicas", "isr", "data_loss_possible"}
     ] * 2
     altered = flyq(
         "admin", "topics", "alter", name, "--remove", "retention.ms", "-c", "segment.bytes=1MiB", "-p", 4, "-y"

@@ -128,6 +128,9 @@ async def test_the_only_whole_copy_is_lost(cluster: ProcessCluster) -> None:
         assert [record.value for record in (await consumer.getmany(timeout_ms=5000)).popitem()[1]] == [b"1", b"2"]
     [state] = (await admin(cluster, "partitions", "describe", "duo"))["states"]
     assert state["data_loss_possible"] and state["recovery_epoch"] == done["leader_epoch"]
+    unhealthy = await admin(cluster, "cluster", "health", code=UNHEALTHY)
+    assert [(row["what"], row["code"]) for row in unhealthy["reasons"]] == [("duo-0", "data-loss")]
+    await admin(cluster, "partitions", "acknowledge-loss", "duo", "-y")
     assert (await admin(cluster, "cluster", "health"))["healthy"]
     audited = [node for node in cluster.nodes.values() if "unclean recovery of duo-0" in node.log.read_text()]
     assert len(audited) == 1 and "'a disk is lost': done" in audited[0].log.read_text()
