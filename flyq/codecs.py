@@ -11,8 +11,8 @@ from typing import Any, Generic, TypeVar, get_args, overload
 import cbor2
 import msgspec
 
-from flyq.client.codec_checks import check_round_trip, has_non_finite, pydantic_validator
 from flyq.model.errors import UsageError
+from flyq.records.codec_checks import check_round_trip, has_non_finite, pydantic_validator
 
 __all__ = ["Codec", "cbor", "json", "text"]
 
@@ -48,8 +48,11 @@ def text(encoding: str = "utf-8") -> Codec[str]:
     except (LookupError, TypeError):
         raise UsageError(f"encoding must be the name of a text encoding, not {encoding!r}") from None
     codec: Codec[str] = Codec(lambda value: value.encode(encoding), lambda data: data.decode(encoding))
-    if lookup(encoding).name.startswith("utf-"):
-        return codec
+    return codec if lookup(encoding).name.startswith("utf-") else _exact_text(codec, encoding)
+
+
+def _exact_text(codec: Codec[str], encoding: str) -> Codec[str]:
+    """Some legacy encodings map several characters to the same bytes."""
 
     def encode_exactly(value: str) -> bytes:
         data = codec.encode(value)
