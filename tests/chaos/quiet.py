@@ -70,6 +70,7 @@ async def _divergence(field, emptied):
         return f"{len(moves)} moves are in progress"
     if emptied:
         logs = await retried(field, lambda admin: admin.describe_logs([emptied]))
+        logs = [each for each in logs if each.broker_id in partitions[emptied, each.log.partition].replicas]
         ranges = {(each.log.partition, each.log.log_start_offset, each.log.log_end_offset) for each in logs}
         same = len(ranges) == len({partition for partition, _, _ in ranges})
         return "" if same else f"replicas of {emptied} differ in (partition, start, end): {sorted(ranges)}"

@@ -9,7 +9,7 @@ import os
 import time
 
 import flyq
-from flyq.model.errors import FlyqError, TopicExists, UnknownTopic
+from flyq.model.errors import FlyqError, NotAvailable, TopicExists, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
 from flyq.protocol import apis
@@ -123,14 +123,19 @@ class ServiceProbe:
     async def _find_groups(self):
         connection = await self._cluster.open(self._cluster.nodes[1], 10.0)
         found = {}
+
+        async def find(name):
+            request = FindCoordinatorRequest(name.encode())
+            response = await connection.call(apis.FIND_COORDINATOR, request, FindCoordinatorResponse, timeout=30.0)
+            found.setdefault(response.coordinator, []).append(name)
+
         try:
-            for name in (f"{self.topic}.group-{number}" for number in range(_GROUP_NAMES)):
-                request = FindCoordinatorRequest(name.encode())
-                response = await connection.call(apis.FIND_COORDINATOR, request, FindCoordinatorResponse, timeout=10.0)
-                found.setdefault(response.coordinator, []).append(name)
+            await asyncio.gather(*(find(f"{self.topic}.group-{number}") for number in range(_GROUP_NAMES)))
         finally:
             connection.abort()
-        return {broker: names[:2] for broker, names in found.items() if broker > 0 and len(names) > 1}
+        if -1 in found:
+            raise NotAvailable(f"group {found[-1][0]} has no coordinator")
+        return {broker: sorted(names)[:2] for broker, names in found.items() if len(names) > 1}
 
     def _member(self, client, group):
         return client.consumer(self.topic, group_id=group, enable_auto_commit=False, auto_offset_reset="earliest")
@@ -176,13 +181,13 @@ async def open_probe(cluster, patience):
     """A probe that has completed one round. Raises `TimeoutError` if a healthy cluster does not serve it."""
     probe = ServiceProbe(cluster, f"probe-{next(_NUMBERS)}")
     try:
-        async with asyncio.timeout(patience):
-            await probe.start()
-        if late := await probe.run_round(patience):
+        _, late = await late_operations({"the probe's setup": probe.start()}, patience, overtime=0)
+        if late := late or await probe.run_round(patience):
             raise TimeoutError(f"before the fault: {late[0]}")
         probe.slowest = 0.0
         yield probe
-        async with asyncio.timeout(patience):
-            await probe.delete_topics()
+        _, late = await late_operations({"deleting the probe's topics": probe.delete_topics()}, patience, overtime=0)
+        if late:
+            raise TimeoutError(f"after the fault: {late[0]}")
     finally:
         await probe.close()
