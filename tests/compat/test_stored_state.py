@@ -36,10 +36,10 @@ async def grow(release: Version, cluster: ProcessCluster) -> None:
     await cluster.stop()
     for path in cluster.folder.glob("authority.*"):
         path.unlink()
-    ports = iter(unused_ports(cluster, 10))
+    ports = iter(unused_ports(cluster, 11))
     client_ports = {1: cluster.nodes[1].port, 2: next(ports), 3: next(ports)}
     brokers = ",".join(f"{n}@127.0.0.1:{port}:{next(ports)}:{next(ports)}" for n, port in client_ports.items())
-    line = f"--dir {cluster.folder} --brokers {brokers} --kafka-port {next(ports)} --kafka-port {next(ports)} --yes"
+    line = f"--dir {cluster.folder} --brokers {brokers} --yes" + "".join(f" --kafka-port {port}" for port in ports)
     await release.run("flyq", "admin", "cluster", "grow", cluster.nodes[1].folder / "flyq.toml", *line.split())
     adopt(cluster, 2)
     adopt(cluster, 3)
