@@ -188,9 +188,9 @@ def b2_incarnations_are_ignored() -> Patches:
     """B2: acks of an earlier life of the follower count, and what it had matched stays."""
     update, acknowledged = Pusher.update, Pusher.acknowledged
 
-    def keep(self: Pusher, state: Any, now: Any) -> None:
+    def keep(self: Pusher, state: Any, members: Any, now: Any) -> None:
         before = dict(self.followers)
-        update(self, state, now)
+        update(self, state, members, now)
         self.followers.update(before)
 
     def count(self: Pusher, sender: int, incarnation: int, ack: Any, now: Any) -> bool:
@@ -524,6 +524,8 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
             try:
                 run_seed(first + number, steps_each, raft=False, **modes)
             except AssertionError as error:
+                if isinstance(error.__cause__, TypeError):
+                    raise  # the mutant no longer fits the code that it replaces
                 return number + 1, str(error).partition("\n")[0]
     return None
 
