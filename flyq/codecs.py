@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 from codecs import lookup
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, is_dataclass
 from typing import Any, Generic, TypeVar, get_args, overload
 
@@ -82,12 +82,13 @@ def json(model: Any = Any) -> Codec[Any]:
         from pydantic import TypeAdapter
 
         adapter = TypeAdapter(model)
-        validator, lossy = pydantic_validator(adapter)
+        validator, at_risk = pydantic_validator(adapter)
         return _codec(
             model,
             lambda value: adapter.dump_json(value, by_alias=True, round_trip=True),
             validator.validate_json,
-            lambda value, data: lossy or _MASKED_SECRET in data or _has_nulled_float(value, data),
+            lambda value, data: at_risk != set() or _MASKED_SECRET in data or _has_nulled_float(value, data),
+            at_risk,
         )
     _check_model(model)
     return _codec(model, msgspec.json.encode, msgspec.json.Decoder(model).decode, _has_nulled_float)
@@ -117,12 +118,13 @@ def cbor(model: Any = Any) -> Codec[Any]:
         from pydantic_core import to_jsonable_python
 
         adapter = TypeAdapter(model)
-        validator, lossy = pydantic_validator(adapter)
+        validator, at_risk = pydantic_validator(adapter)
         return _codec(
             model,
             lambda value: _dump_cbor(adapter.dump_python(value, by_alias=True, round_trip=True), to_jsonable_python),
             lambda data: validator.validate_python(_load_cbor(data), strict=False),
-            lambda value, data: lossy or _MASKED_SECRET in data,
+            lambda value, data: at_risk != set() or _MASKED_SECRET in data,
+            at_risk,
         )
     _check_model(model)
     return _codec(model, _dump_cbor, lambda data: msgspec.convert(_load_cbor(data), model, builtin_types=(bytes,)))
@@ -133,8 +135,9 @@ def _codec(
     encode: Callable[[Any], bytes],
     decode: Callable[[bytes], Any],
     may_change: Callable[[Any, bytes], bool] | None = None,
+    at_risk: Collection[str] | None = (),
 ) -> Codec[Any]:
-    """Refuse instances of other classes, and values for which `may_change` holds unless they decode unchanged."""
+    """Refuse instances of other classes, and values for which `may_change` holds if `check_round_trip` finds a loss."""
     is_class = isinstance(model, type) and (
         is_dataclass(model) or issubclass(model, msgspec.Struct) or _uses_pydantic(model)
     )
@@ -144,7 +147,7 @@ def _codec(
             raise TypeError(f"expected {model.__name__}, not {type(value).__name__}")
         data = encode(value)
         if may_change is not None and may_change(value, data):
-            check_round_trip(value, data, decode)
+            check_round_trip(value, data, decode, at_risk)
         return data
 
     return Codec(encode_checked, decode)

@@ -6,7 +6,7 @@ import dataclasses
 import math
 import re
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -49,25 +49,36 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
     return None
 
 
-def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any]) -> None:
-    """Raise `ValueError` unless `data` decodes to `value`. Messages name the field but not its value."""
+def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], at_risk: Collection[str] | None) -> None:
+    """Raise `ValueError` if `data` has lost a secret, a non-finite number or one of the fields `at_risk` (None: any).
+
+    Other differences are the model's own conversions. Messages name the field but not its value.
+    """
     non_finite = "JSON has no NaN or infinity; use None or codecs.cbor"
     try:
         decoded = decode(data)
     except (ValueError, msgspec.DecodeError) as error:
         reason = non_finite if _contains_non_finite(value) else "check its aliases, secrets and excluded fields"
         raise ValueError(f"the value could not be decoded again: {reason}") from error
-    for path, part in _differences(value, decoded, "value"):
-        if hasattr(part, "get_secret_value"):
+    for path, part in _differences(value, decoded, ("value",)):
+        if _is_masked(part) or any(map(_is_masked, path)):
             reason = "pydantic masks secrets; add a field_serializer that reveals it, or use a plain type"
         elif _contains_non_finite(part):
             reason = non_finite
-        else:
+        elif at_risk is None or any(name in at_risk for name in path[1:]):
             reason = "it is excluded from serialization, or its alias or type does not survive encoding"
-        raise ValueError(f"{path} would be decoded as a different value: {reason}")
+        else:
+            continue
+        raise ValueError(f"{'.'.join(map(str, path))} would be decoded as a different value: {reason}")
 
 
-def _differences(value: Any, decoded: Any, path: str) -> Iterator[tuple[str, Any]]:
+def _is_masked(part: Any) -> bool:
+    if hasattr(part, "get_secret_value"):
+        return True
+    return any(map(_is_masked, part if isinstance(part, set | frozenset) else (_parts(part) or {}).values()))
+
+
+def _differences(value: Any, decoded: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:
     ours, theirs = _parts(value), _parts(decoded)
     if ours is None or theirs is None:
         both_nan = value != value and decoded != decoded
@@ -76,36 +87,37 @@ def _differences(value: Any, decoded: Any, path: str) -> Iterator[tuple[str, Any
         return
     for name, part in ours.items():
         if name in theirs:
-            yield from _differences(part, theirs[name], f"{path}.{name}")
+            yield from _differences(part, theirs[name], (*path, name))
         else:
-            yield f"{path}.{name}", part
+            yield (*path, name), part
 
 
-def pydantic_validator(adapter: Any) -> tuple[Any, bool]:
-    """Return a validator that also accepts serialization aliases, and whether encoding may lose a field."""
+def pydantic_validator(adapter: Any) -> tuple[Any, set[str] | None]:
+    """Return a validator that also accepts serialization aliases, and the fields at risk (None: unknown)."""
     from pydantic import PydanticUserError
     from pydantic_core import SchemaValidator
 
-    risks: set[str] = set()
+    excluded: set[str] = set()
+    aliased: set[str] = set()
     try:
-        schema = _with_written_names(dict(adapter.core_schema), risks)
+        schema = _with_written_names(dict(adapter.core_schema), excluded, aliased)
     except PydanticUserError:  # a forward reference is not defined yet
-        return adapter, True
-    if "alias" not in risks:
-        return adapter, bool(risks)
-    try:
-        return SchemaValidator(schema, _use_prebuilt=False), True  # the classes' own validators lack the aliases
+        return adapter, None
+    if not aliased:
+        return adapter, excluded
+    try:  # the classes' own validators lack the aliases
+        return SchemaValidator(schema, _use_prebuilt=False), excluded | aliased
     except TypeError:  # older versions of pydantic
-        return SchemaValidator(schema), True
+        return SchemaValidator(schema), excluded | aliased
 
 
-def _with_written_names(node: Any, risks: set[str]) -> Any:
+def _with_written_names(node: Any, excluded: set[str], aliased: set[str]) -> Any:
     """Copy a core schema, adding the name under which each field is written to the names under which it is read."""
     if type(node) in (list, tuple):
-        return type(node)(_with_written_names(item, risks) for item in node)
+        return type(node)(_with_written_names(item, excluded, aliased) for item in node)
     if type(node) is not dict:
         return node
-    node = {key: _with_written_names(item, risks) for key, item in node.items()}
+    node = {key: _with_written_names(item, excluded, aliased) for key, item in node.items()}
     if node.get("type") in ("model-fields", "typed-dict"):
         fields = node.get("fields", {})
     elif node.get("type") == "dataclass-args":
@@ -114,10 +126,10 @@ def _with_written_names(node: Any, risks: set[str]) -> Any:
         return node
     for name, field in fields.items():
         if field.get("serialization_exclude") or field.get("serialization_exclude_if"):
-            risks.add("exclude")
+            excluded.add(name)
         read = field.get("validation_alias") or name
         paths = [[read]] if isinstance(read, str) else read if isinstance(read[0], list) else [read]
         if (written := [field.get("serialization_alias") or name]) not in paths:
             field["validation_alias"] = [*paths, written]
-            risks.add("alias")
+            aliased.add(name)
     return node

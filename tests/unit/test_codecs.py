@@ -1,5 +1,6 @@
 """The ready codecs."""
 
+import uuid
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -128,6 +129,24 @@ def test_secrets_and_excluded_values_are_refused(make) -> None:
         with pytest.raises(ValueError, match=message) as raised:
             make(type(value)).encode(value)
         assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize("make", [codecs.json, codecs.cbor])
+def test_conversions_of_other_fields_are_not_refused(make) -> None:
+    class Cached(Bag):
+        cache: int = pydantic.Field(0, exclude=True)
+
+    class Renamed(Bag, Written):
+        pass
+
+    content = {"id": uuid.UUID(int=1), "note": "**********"}
+    for model in (Bag, Cached, Renamed):
+        codec = make(model)
+        assert codec.decode(codec.encode(model(content=content))).content == content | {"id": str(content["id"])}
+    secret = pydantic.SecretStr("hunter2")
+    for content in ({secret}, {secret: 1}):
+        with pytest.raises(ValueError, match="masks secrets"):
+            codecs.json(Bag).encode(Bag(content=content))
 
 
 @pytest.mark.parametrize("number", [float("inf"), float("-inf"), float("nan")])
