@@ -346,7 +346,17 @@ class GroupConsumer(Consumer[K, V]):
                     self._open_fetcher().state.move(state, position)
                     state.paused = True
                     found.drop(state.tp)
-        return self._still_assigned(found.records)
+        polled = self._still_assigned(found.records)
+        for owned, records in list(polled.items()):
+            # After a truncation (C3), these replace the queued records. Those before them must be read again.
+            tracker = owned.tracker
+            oldest = None if tracker is None or tracker.last < records[0].offset else tracker.oldest
+            if oldest is not None and oldest < records[0].offset and owned.state is not None:
+                self._open_fetcher().state.move(owned.state, oldest)
+                self._open_fetcher().changed()
+                owned.moved(oldest)
+                del polled[owned]
+        return polled
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
         """Iterate over records until closed. Each record counts as processed when the next is requested."""

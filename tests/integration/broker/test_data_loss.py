@@ -198,3 +198,38 @@ async def test_without_a_reset_policy_the_consumer_raises(site):
             await consumer.getone()
         consumer.seek(TP, caught.value.details["divergence"])
         assert await read(consumer, 15) == new
+
+
+async def test_run_handles_queued_records_that_survived_the_loss(site):
+    kept = await site.write("kept", 4)
+    await site.restart(lose=False)
+    await site.write("lost", 10)
+    seen, proceed = [], asyncio.Event()
+
+    async def handle(record):
+        await proceed.wait()
+        seen.append(record.value)
+
+    async def until(condition):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+    options = {"group_id": "g", "auto_offset_reset": "earliest", "fetch_max_wait_ms": 20}
+    async with asyncio.timeout(30), site.client.consumer("t", **options) as consumer:
+        running = asyncio.create_task(consumer.run(handle, concurrency=1))
+        try:
+            partitions = consumer._session.assignments.by_tp
+            await until(lambda: TP in partitions and len(partitions[TP].tracker or ()) == 14)
+            tracker = partitions[TP].tracker
+            consumer.pause(TP)
+            await site.restart(lose=True)
+            new = await site.write("new", 3)
+            consumer.resume(TP)
+            await until(lambda: TP in partitions and partitions[TP].tracker not in (None, tracker))
+            proceed.set()
+            await until(lambda: new[-1] in seen)
+        finally:
+            proceed.set()
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+    assert list(dict.fromkeys(seen)) == kept + new
