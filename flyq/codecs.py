@@ -70,7 +70,7 @@ def json(model: object = ...) -> Codec[Any]: ...
 def json(model: Any = Any) -> Codec[Any]:
     """Return a JSON codec. Decoding validates the data against `model`.
 
-    Encoding refuses NaN, infinities, and pydantic secrets and excluded fields whose value would be lost.
+    Encoding refuses NaN, infinities, and pydantic secrets that would be masked.
 
     Args:
         model: A dataclass, a `msgspec.Struct`, a pydantic model, or a type such as `list[int]`.

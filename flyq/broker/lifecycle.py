@@ -234,7 +234,7 @@ class BrokerCore:
             advertised=settings.advertised,
             topic_defaults=dict(settings.topic_defaults),
             make_room=self._room.make_room,
-            disk_full=lambda: partitions.context.disk_full,
+            disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,
             peer_calls=control_plane.calls,
             bounded=control_plane.bounded,

@@ -58,7 +58,7 @@ def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], at
     try:
         decoded = decode(data)
     except (ValueError, msgspec.DecodeError) as error:
-        reason = non_finite if _contains_non_finite(value) else "check its aliases, secrets and excluded fields"
+        reason = non_finite if _contains_non_finite(value) else "check its aliases and secrets"
         raise ValueError(f"the value could not be decoded again: {reason}") from error
     for path, part in _differences(value, decoded, ("value",)):
         if _is_masked(part) or any(map(_is_masked, path)):
@@ -66,7 +66,7 @@ def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], at
         elif _contains_non_finite(part):
             reason = non_finite
         elif at_risk is None or any(name in at_risk for name in path[1:]):
-            reason = "it is excluded from serialization, or its alias or type does not survive encoding"
+            reason = "its alias does not survive encoding"
         else:
             continue
         raise ValueError(f"{'.'.join(map(str, path))} would be decoded as a different value: {reason}")
@@ -97,27 +97,26 @@ def pydantic_validator(adapter: Any) -> tuple[Any, set[str] | None]:
     from pydantic import PydanticUserError
     from pydantic_core import SchemaValidator
 
-    excluded: set[str] = set()
     aliased: set[str] = set()
     try:
-        schema = _with_written_names(dict(adapter.core_schema), excluded, aliased)
+        schema = _with_written_names(dict(adapter.core_schema), aliased)
     except PydanticUserError:  # a forward reference is not defined yet
         return adapter, None
     if not aliased:
-        return adapter, excluded
+        return adapter, set()
     try:  # the classes' own validators lack the aliases
-        return SchemaValidator(schema, _use_prebuilt=False), excluded | aliased
+        return SchemaValidator(schema, _use_prebuilt=False), aliased
     except TypeError:  # older versions of pydantic
-        return SchemaValidator(schema), excluded | aliased
+        return SchemaValidator(schema), aliased
 
 
-def _with_written_names(node: Any, excluded: set[str], aliased: set[str]) -> Any:
+def _with_written_names(node: Any, aliased: set[str]) -> Any:
     """Copy a core schema, adding the name under which each field is written to the names under which it is read."""
     if type(node) in (list, tuple):
-        return type(node)(_with_written_names(item, excluded, aliased) for item in node)
+        return type(node)(_with_written_names(item, aliased) for item in node)
     if type(node) is not dict:
         return node
-    node = {key: _with_written_names(item, excluded, aliased) for key, item in node.items()}
+    node = {key: _with_written_names(item, aliased) for key, item in node.items()}
     if node.get("type") in ("model-fields", "typed-dict"):
         fields = node.get("fields", {})
     elif node.get("type") == "dataclass-args":
@@ -126,7 +125,7 @@ def _with_written_names(node: Any, excluded: set[str], aliased: set[str]) -> Any
         return node
     for name, field in fields.items():
         if field.get("serialization_exclude") or field.get("serialization_exclude_if"):
-            excluded.add(name)
+            continue  # the model asks for it to be left out
         read = field.get("validation_alias") or name
         paths = [[read]] if isinstance(read, str) else read if isinstance(read[0], list) else [read]
         if (written := [field.get("serialization_alias") or name]) not in paths:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -61,6 +62,13 @@ class ReplicaContext:
     def disk_low(self) -> bool:
         """Whether space is so short that deleted records must be removed without delay (S7)."""
         return self.room is not None and (self.room.full or self.room.low)
+
+    async def recheck_disk(self) -> str:
+        """Like `disk_full`, but notice space that was freed a moment ago."""
+        if self.room is not None and self.room.full:
+            with contextlib.suppress(OSError):
+                await self.run(self.room.look)
+        return self.disk_full
 
     def admit(self, size: int) -> bool:
         """Whether `size` bytes of records may be appended (S7)."""

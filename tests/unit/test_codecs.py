@@ -120,11 +120,11 @@ def test_aliases_round_trip_in_the_released_format(make) -> None:
 
 
 @pytest.mark.parametrize("make", [codecs.json, codecs.cbor])
-def test_secrets_and_excluded_values_are_refused(make) -> None:
+def test_secrets_are_refused_and_excluded_fields_left_out(make) -> None:
+    assert make(Login).encode(Login(cache=1)) == make().encode({"password": None})
     for value, message in (
         (Login(password="hunter2"), "value.password .* masks secrets"),
         (Bag(content=[pydantic.SecretBytes(b"hunter2")]), "value.content.0 .* masks secrets"),
-        (Login(cache=1), "value.cache .* excluded"),
     ):
         with pytest.raises(ValueError, match=message) as raised:
             make(type(value)).encode(value)

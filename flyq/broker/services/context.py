@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from typing import Any, Protocol, TypeAlias
 
@@ -191,7 +191,7 @@ class ClusterContext(BrokerContext):
     topic_defaults: dict[str, str] = {}
     make_room: Callable[[], bool] = lambda: False
     """Releases the reserve of a full disk for commands that free space (S7). Blocks."""
-    disk_full: Callable[[], str] = lambda: ""
+    disk_full: Callable[[], Awaitable[str]] | None = None
     """Why this broker refuses records, or an empty string (S7)."""
     raft: RaftView | None = None
     """None on a standalone broker, as are `peer_calls` and `bounded`."""

@@ -55,7 +55,7 @@ class Proposer:
         raises `RequestTimedOut`: the outcome is not known then (R6). In a cluster it ends at `deadline` (the loop's
         time; None = that of `timeout_ms`), as consensus says: `NotAvailable` when nothing was done."""
         if isinstance(command, CreateTopic | AddPartitions):
-            self._check_room(command)
+            await self._check_room(command)
         loop = asyncio.get_running_loop()
         if deadline is None and timeout_ms is not None:
             deadline = loop.time() + timeout_ms / 1000 - _MARGIN_SECONDS
@@ -70,11 +70,13 @@ class Proposer:
                 "the change was not confirmed in time and may still take effect; check the current state"
             ) from None
 
-    def _check_room(self, command: Command) -> None:
+    async def _check_room(self, command: Command) -> None:
         """S7: refuse new partitions if no live broker could create them."""
         context, image = self._context, self._context.image()
         others = (broker for broker in image.brokers.values() if broker.broker_id != context.broker_id)
-        if (reason := context.disk_full()) and all(broker.fenced or broker.disk_full for broker in others):
+        if context.disk_full is None or not all(broker.fenced or broker.disk_full for broker in others):
+            return
+        if reason := await context.disk_full():
             self.try_out(command)  # its own error comes first, such as that the topic exists
             raise StorageFull(reason)
 

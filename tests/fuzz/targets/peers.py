@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
-from flyq.broker.cluster import cluster_consensus, membership
+from flyq.broker.cluster import cluster_consensus, membership, metadata_check
 from flyq.model.cbor import decode, encode
 from flyq.net.peer import frame as transport_frame
 from flyq.net.peer import transport
@@ -103,5 +103,11 @@ TARGETS = (
     Target("raft-messages", _raft, _raft_messages(), tree=Tree(_load_raft, _dump_raft)),
     Target("hello", transport.decode_hello, [transport.encode_hello(_HELLO)], tree=CBOR),
     Target("heartbeat", membership.decode_beat, [encode([membership.VERSION, 1, 2, 3])], tree=CBOR),
+    Target(
+        "metadata-check",
+        lambda data: metadata_check._decode(data, tuple[int, int, int]),
+        [encode([1, 2, 3])],
+        tree=CBOR,
+    ),
     Target("proposed", cluster_consensus._decode_proposed, [encode(_PROPOSED)], tree=CBOR),
 )

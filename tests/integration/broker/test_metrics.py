@@ -29,6 +29,7 @@ OF_TROUBLE = {
     "flyq_validator_refusals_total",
 }  # fmt: skip
 """A broker that is well has none."""
+OF_TLS = {"flyq_certificate_expiry_timestamp_seconds"}
 
 
 async def families(rig: Any) -> dict[str, Any]:
@@ -67,7 +68,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
     found = await families(rig)
     with contextlib.suppress(TimeoutError):  # then the last assertion names what is missing
         async with asyncio.timeout(30):
-            while empty(found) - OF_CLUSTERS - OF_TROUBLE:  # lag and indexes are looked at in the background
+            while empty(found) - OF_CLUSTERS - OF_TROUBLE - OF_TLS:  # lag and indexes are read in the background
                 await asyncio.sleep(0.1)
                 found = await families(rig)
     assert found.keys() == METRICS.keys()
@@ -76,7 +77,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
         assert (family.type, family.documentation) == (known.kind, known.meaning), name
         for sample in family.samples:
             assert sample.labels.keys() - {"le"} == set(known.labels), sample
-    assert empty(found) == OF_CLUSTERS | OF_TROUBLE
+    assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_TLS
 
 
 async def test_indexes_are_told_as_by_the_protocol(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:

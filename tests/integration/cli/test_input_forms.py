@@ -61,12 +61,12 @@ def test_destructive_commands_show_the_date_and_count_first(flyq: Flyq, topic: s
     delete = ("admin", "partitions", "delete-records", topic, "-p", 0, "--before")
     done = flyq(*delete, "@20240101000000", "-y")
     assert "2024-01-01T00:00:00.000Z" in done.err
-    assert "0 of 3 records" in done.err
-    assert "2 of 3 records" in flyq(*delete, 2).err
+    assert "0 of 3 offsets" in done.err
+    assert "2 of 3 offsets" in flyq(*delete, 2).err
     assert "past the end" in flyq(*delete, 4, "--dry-run").err
     assert "in the future" in flyq(*delete, "@2999-01-01", "--dry-run").err
     for command in ("delete", "purge"):
-        assert "3 of 3 records" in flyq("admin", "topics", command, topic).err
+        assert "3 of 3 offsets" in flyq("admin", "topics", command, topic).err
     assert "(1 h 0 m ago)" in flyq("admin", "topics", "alter", topic, "-c", "retention.ms=1h", "--dry-run").err
     reset = ("admin", "groups", "reset-offsets", topic, topic)
     assert flyq(*reset, "--to-latest", "-y").code == 0
