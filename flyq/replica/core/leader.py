@@ -131,8 +131,9 @@ class Leader:
 
     def _check_room(self) -> None:
         """L2: a write that too few replicas can store would only push them out of the ISR."""
-        brokers = self._shared.image.brokers
-        full = [broker for broker in self.state.replicas if broker in brokers and brokers[broker].disk_full]
+        image = self._shared.image
+        live = image.impaired.intersection(self.state.replicas) - image.fenced
+        full = sorted(broker for broker in live if image.brokers[broker].disk_full)
         if full and len(set(self.state.isr).difference(full)) < self.min_insync:
             raise StorageFull(
                 f"partition {self._store.id} needs {self.min_insync} in-sync replicas with free space, but the disks "
