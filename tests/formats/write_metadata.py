@@ -10,6 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from flyq.metadata.commands.commands import (
+    AcknowledgeLoss,
     AddPartitions,
     AllocateProducerIds,
     AlterClusterConfigs,
@@ -27,6 +28,7 @@ from flyq.metadata.commands.commands import (
     LedPartition,
     RegisterBroker,
     Resign,
+    SetDiskState,
     SetFeatureLevel,
     UncleanRecover,
     UnfenceBroker,
@@ -43,6 +45,8 @@ from flyq.metadata.commands.group_commands import (
     OffsetReset,
     RemoveMember,
     ResetOffsets,
+    Rewind,
+    RewindOffsets,
     SetGroup,
     SetMember,
 )
@@ -235,12 +239,30 @@ def journal(base: tuple[int, int], groups: list[list[Entry]]) -> bytes:
     return data
 
 
+LEVEL_6_COMMANDS: dict[str, Command] = {
+    "set_disk_state": SetDiskState(1, 7, full=True, stalled=False),
+    "acknowledge_loss": AcknowledgeLoss(2, 1, 3),
+    "rewind_offsets": RewindOffsets(2, 1, 3, [Rewind(b"billing", 9, 40)]),
+}
+
+
+def disk_state_machine() -> MetadataMachine:
+    """One broker with a full disk, at feature level 6."""
+    made = MetadataMachine(CLUSTER)
+    register = RegisterBroker(1, 7, bytes(range(16)), {}, level=6)
+    for index, command in enumerate([register, SetFeatureLevel(6), LEVEL_6_COMMANDS["set_disk_state"]], 1):
+        made.apply(index, encode_command(command)).reply.unwrap()
+    return made
+
+
 def files() -> dict[str, bytes]:
     """Name to bytes of every golden file."""
     found = {f"command_{name}": encode_command(command) for name, command in COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in CLUSTER_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in GROUP_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in SECURITY_COMMANDS.items()}
+    found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_6_COMMANDS.items()}
+    found["metadata_snapshot_v6"] = disk_state_machine().snapshot()
     found["metadata_snapshot_v4"] = security_machine().snapshot()
     found["metadata_snapshot_v3"] = groups_machine().snapshot()
     # metadata_snapshot.bin, of version 1, was written by an older encoder

@@ -43,12 +43,19 @@ def golden(name: str) -> bytes:
 
 
 ALL_COMMANDS = WRITER.COMMANDS | WRITER.CLUSTER_COMMANDS | WRITER.GROUP_COMMANDS | WRITER.SECURITY_COMMANDS
+ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS
 
 
 @pytest.mark.parametrize("name", sorted(ALL_COMMANDS))
 def test_commands(name: str) -> None:
     assert decode_command(golden(f"command_{name}")) == ALL_COMMANDS[name]
     assert encode_command(ALL_COMMANDS[name]) == golden(f"command_{name}")
+
+
+def test_snapshot_version_6() -> None:
+    image = decode_image(golden("metadata_snapshot_v6"))
+    assert (image.feature_level, image.brokers[1].disk_full, image.brokers[1].disk_stalled) == (6, True, False)
+    assert encode_image(image) == golden("metadata_snapshot_v6")
 
 
 def check_image(image: MetadataImage) -> None:
