@@ -235,10 +235,11 @@ class TlsTransport:
             peer = hello.node_id
             try:
                 await self._settle_duplicates(peer, hello)
-            except RefusedError:
+            except RefusedError as error:
+                self._note(error, peer, "accepted")
                 link.say_hello(msgspec.structs.replace(self._own_hello(), duplicate=True))
                 await link.close(0.5)  # an abort would discard the hello
-                raise
+                return
             link.say_hello(self._own_hello())
             self._check_voters(hello)  # after the hello, so that both sides can log the reason
             self._strangers.pop(link, None)
