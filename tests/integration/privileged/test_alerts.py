@@ -48,6 +48,7 @@ LAG, MEMBERS = f"flyq_consumer_group_lag{{{AT}}}", 'flyq_consumer_group_members{
 BEHIND, COMMITTED = f"kafka_consumergroup_lag{{{AT}}}", f"kafka_consumergroup_current_offset{{{AT}}}"
 OK, FAILED = 'flyq_requests_total{api="produce",error="0"}', 'flyq_requests_total{api="produce",error="51"}'
 ITEMS = 'flyq_request_item_errors_total{api="produce",error="91"}'
+EXPIRY = 'flyq_certificate_expiry_timestamp_seconds{use="client"}'
 CASES = [
     Case("FlyqTargetDown", 1, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
     Case("FlyqClusterUnreachable", 1, {"flyq_up": (0, 0)}, {"flyq_up": (1, 0)}),
@@ -99,6 +100,7 @@ CASES = [
         {"flyq_disk_free_bytes": (14, 0), "flyq_disk_total_bytes": (100, 0)}, {"flyq_disk_free_bytes": (16, 0)},
     ),
     Case("FlyqDiskFullSoon", 15, {"flyq_disk_free_bytes": (2000, -4)}, {"flyq_disk_free_bytes": (2000, -1)}),
+    Case("FlyqCertificateExpiring", 15, {EXPIRY: (29 * 86400, 0)}, {EXPIRY: (31 * 86400, 0)}),  # the clock starts at 0
     slow("FlyqEventLoopLag", "flyq_event_loop_lag_seconds"),
     Case(
         "FlyqGroupLate", 1,
