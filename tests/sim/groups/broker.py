@@ -107,7 +107,8 @@ class Broker:
         self.coordinator.metadata(self.image, delta, topics, self.moment())
 
     def nonce(self) -> bytes:
-        return b"%4d%8d" % (self.id, self.incarnation)
+        """Differs after a restart, so that a broker does not take its earlier registration for its own."""
+        return b"%2d%5d%5d" % (self.id, self.life, self.incarnation)
 
     def stop(self) -> None:
         self.state = DOWN

@@ -92,8 +92,9 @@ class Faults:
         return self.world.rng.choice(list(self.world.brokers.values()))
 
     def broker_dies(self) -> None:
+        """A broker that restarts at once registers again before it is fenced, and so remains a coordinator (O4)."""
         rng = self.world.rng
-        self.world.kill(self._broker(), power=rng.random() < 0.4, back_in=rng.choice((0.1, 1.0, 6.0, 20.0)))
+        self.world.kill(self._broker(), power=rng.random() < 0.4, back_in=rng.choice((0.0, 0.1, 1.0, 6.0, 20.0)))
 
     def broker_stands_still(self) -> None:
         broker = self._broker()

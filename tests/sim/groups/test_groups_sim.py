@@ -17,6 +17,7 @@ QUICK = [
     "o1_anybody_commits",
     "o1_previous_is_not_compared",
     "o2_no_barrier",
+    "o4_a_new_life_keeps_the_epoch",
     "o4_nobody_waits_for_the_release",
     "o4_old_coordinators_command",
     "o4_partitions_have_many_owners",
