@@ -8,22 +8,24 @@ from __future__ import annotations
 
 import functools
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
-from flyq.model.limits import MAX_DECOMPRESSED_BYTES
+from flyq.model.limits import KIB, MAX_DECOMPRESSED_BYTES
 from flyq.model.nearest import did_you_mean
 
 _SIZE = struct.Struct(">I")
+_STEP = 256 * KIB
+"""Input for one call of a streaming compressor, which holds the GIL."""
 
 
 class Codec(NamedTuple):
     """A codec; `into(source, target)` returns the bytes it wrote and raises when they do not fit."""
 
     compress: Callable[[Buffer], Any]
-    into: Callable[[Buffer, bytearray], int]
+    into: Callable[[Buffer, bytearray | memoryview], int]
 
 
 _BY_NAME = {"none": 0, "gzip": 1, "zstd": 2, "lz4": 3, "snappy": 4}
@@ -57,6 +59,54 @@ def compress(number: int, body: Buffer, *, fast: bool = False) -> bytes:
     return _SIZE.pack(len(body)) + bytes(load_codec(number, fast).compress(body))
 
 
+def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False) -> Iterator[Buffer]:
+    """Compress a body in bounded steps. `stream_prefix` must precede the output."""
+    from cramjam import gzip, lz4, zstd
+
+    if number == NONE:
+        yield from blocks(pieces)
+        return
+    codec, name = load_codec(number, fast), codec_name(number)
+    if name == "snappy":
+        # A raw block is its length as a varint, then elements that refer only backwards, so blocks can be joined.
+        for block in blocks(pieces):
+            yield bytes(codec.compress(block))[len(_varint(len(block))) :]
+        return
+    compressor: Any
+    if name == "lz4":
+        compressor = lz4.Compressor(level=1, content_checksum=False, block_linked=False)
+    else:
+        compressor = gzip.Compressor(level=1 if fast else 6) if name == "gzip" else zstd.Compressor(1 if fast else 3)
+    for block in blocks(pieces):
+        compressor.compress(block)
+        yield bytes(compressor.flush())
+    yield bytes(compressor.finish())
+
+
+def stream_prefix(number: int, size: int) -> bytes:
+    """Return what precedes the output of `compress_stream` for a body of `size` bytes."""
+    if number == NONE:
+        return b""
+    return _SIZE.pack(size) + (_varint(size) if codec_name(number) == "snappy" else b"")
+
+
+def blocks(pieces: Iterable[Buffer], size: int = _STEP) -> Iterator[bytes]:
+    """Regroup pieces into blocks of `size` bytes; the last may be shorter."""
+    pending = bytearray()
+    for piece in pieces:
+        view = memoryview(piece)
+        while len(view) >= (room := size - len(pending)):
+            yield b"".join((pending, view[:room]))
+            pending, view = bytearray(), view[room:]
+        pending += view
+    if pending:
+        yield bytes(pending)
+
+
+def _varint(value: int) -> bytes:
+    return value.to_bytes() if value < 0x80 else (value & 0x7F | 0x80).to_bytes() + _varint(value >> 7)
+
+
 def plain_size(number: int, stored: Buffer) -> int:
     """Bytes of the body once inflated, as it claims. Raises `CorruptBatch` above the limit."""
     if number == NONE:
@@ -73,18 +123,25 @@ def decompress(number: int, stored: Buffer) -> Buffer:
     """The plain body. Raises `CorruptBatch`, `UnsupportedCodec`."""
     if number == NONE:
         return stored
+    load_codec(number)
+    target = bytearray(plain_size(number, stored))
+    decompress_into(number, stored, target)
+    return target
+
+
+def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview) -> int:
+    """Decompress into a buffer of at least `plain_size` bytes, and return that size. Raises as `decompress`."""
     from cramjam import DecompressionError
 
     codec = load_codec(number)
     size = plain_size(number, stored)
-    target = bytearray(size)
     try:
-        written = codec.into(memoryview(stored)[_SIZE.size :], target)
+        written = codec.into(memoryview(stored)[_SIZE.size :], memoryview(target)[:size])
     except (DecompressionError, ValueError, OSError, OverflowError) as error:
         raise CorruptBatch(f"cannot decompress the {codec_name(number)} body: {error}") from None
     if written != size:
         raise CorruptBatch(f"the {codec_name(number)} body decompresses to {written} bytes, but declares {size}")
-    return target
+    return size
 
 
 @functools.cache

@@ -6,14 +6,16 @@ These bodies do not state their uncompressed size, so they are decompressed into
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import KIB, MAX_DECOMPRESSED_BYTES
-from flyq.records.compression import NONE, Codec, codec_name, codec_number, load_codec
+from flyq.records import compression
+from flyq.records.compression import NONE, codec_name, codec_number, load_codec
 
-_LZ4, _SNAPPY = codec_number("lz4"), codec_number("snappy")
+_LZ4, _SNAPPY, _ZSTD = map(codec_number, ("lz4", "snappy", "zstd"))
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _GROWTH = 8
 _BUFFER_FULL = "failed to write whole buffer"  # cramjam has one exception class for all errors
 
@@ -28,67 +30,93 @@ def compress(number: int, body: Buffer, *, fast: bool = False) -> Buffer:
     """Compress in the form that all Kafka clients read: xerial snappy, and lz4 with independent blocks."""
     if number == NONE:
         return body
-    codec = load_codec(number, fast)
-    if number == _SNAPPY:
-        view, pieces = memoryview(body), [_XERIAL_HEADER]
-        for at in range(0, len(view), _XERIAL_BLOCK):
-            block = codec.compress(view[at : at + _XERIAL_BLOCK])
-            pieces += (_LENGTH.pack(len(block)), block)
-        return b"".join(pieces)
-    if number == _LZ4:
-        from cramjam import lz4
+    if number in (_SNAPPY, _LZ4):
+        return b"".join(compress_stream(number, [body], fast=fast))
+    return bytes(load_codec(number, fast).compress(body))
 
-        view, compressor = memoryview(body), lz4.Compressor(level=1, content_checksum=False, block_linked=False)
-        for at in range(0, len(view), 256 * KIB):  # in steps, so that other threads get the GIL
-            compressor.compress(bytes(view[at : at + 256 * KIB]))
-        return bytes(compressor.finish())
-    return bytes(codec.compress(body))
+
+def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False) -> Iterator[Buffer]:
+    """Like `compress`, in bounded steps."""
+    if number != _SNAPPY:
+        yield from compression.compress_stream(number, pieces, fast=fast)
+        return
+    yield _XERIAL_HEADER
+    for plain in compression.blocks(pieces, _XERIAL_BLOCK):
+        block = load_codec(number).compress(plain)
+        yield _LENGTH.pack(len(block)) + bytes(block)
 
 
 def decompress(number: int, stored: Buffer, limit: int = MAX_DECOMPRESSED_BYTES) -> Buffer:
     """Return the plain body. Raises `UnsupportedCodec`, and `CorruptBatch`, also if it exceeds `limit` bytes."""
-    if number == NONE:
-        return stored
+    plain = stored if number == NONE else decompress_up_to(number, stored, limit)
+    if plain is None:
+        raise CorruptBatch(too_large(number, limit))
+    return plain
+
+
+def too_large(number: int, limit: int) -> str:
+    """Return the error message for a body above `limit`."""
+    return f"the {codec_name(number)} body decompresses to more than the limit of {limit} bytes"
+
+
+def decompress_up_to(number: int, stored: Buffer, limit: int) -> Buffer | None:
+    """Like `decompress` for a compressed body, but return None if it exceeds `limit` bytes."""
+    least = least_size(number, stored)
+    if least > limit:
+        return None
+    size = least or (len(stored) + 4 * KIB) * _GROWTH
+    while True:
+        target = bytearray(min(size, limit))
+        if (written := decompress_into(number, stored, target)) is not None:
+            del target[written:]
+            return target
+        if size >= limit:
+            return None
+        size *= _GROWTH
+        del target
+
+
+def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview) -> int | None:
+    """Decompress into `target`. Returns the size, or None if the body does not fit. Raises as `decompress`."""
     from cramjam import DecompressionError
 
     codec = load_codec(number)
     try:
-        plain = _snappy(memoryview(stored), limit) if number == _SNAPPY else _frames(codec, stored, limit)
-    except (DecompressionError, ValueError, OSError, OverflowError) as error:
-        raise CorruptBatch(f"cannot decompress the {codec_name(number)} body: {error}") from None
-    if plain is None:
-        raise CorruptBatch(f"the {codec_name(number)} body decompresses to more than the limit of {limit} bytes")
-    return plain
-
-
-def _frames(codec: Codec, stored: Buffer, limit: int) -> Buffer | None:
-    from cramjam import DecompressionError
-
-    size = len(stored) + 4 * KIB
-    while True:
-        size = min(size * _GROWTH, limit)
-        target = bytearray(size)
-        try:
-            del target[codec.into(stored, target) :]
-            return target
-        except DecompressionError as error:
-            if _BUFFER_FULL not in str(error):
-                raise
-        if size == limit:
+        if number != _SNAPPY:
+            return codec.into(stored, target)
+        if least_size(number, stored) > len(target):
             return None
-        del target
+        at = 0
+        for block in _snappy_blocks(memoryview(stored)):
+            at += codec.into(block, memoryview(target)[at:])
+        return at
+    except (DecompressionError, ValueError, OSError, OverflowError) as error:
+        if _BUFFER_FULL in str(error):
+            return None
+        raise _corrupt(number, error) from None
 
 
-def _snappy(stored: memoryview, limit: int) -> Buffer | None:
-    from cramjam import snappy
+def least_size(number: int, stored: Buffer) -> int:
+    """Return a lower bound for the plain size of a valid body, without decompressing it. Raises `CorruptBatch`."""
+    if number == _SNAPPY:
+        from cramjam import DecompressionError, snappy
 
-    size = sum(map(snappy.decompress_raw_len, _snappy_blocks(stored)))
-    if size > limit:
-        return None
-    target, at = memoryview(bytearray(size)), 0
-    for block in _snappy_blocks(stored):
-        at += snappy.decompress_raw_into(block, target[at:])
-    return target
+        try:
+            return sum(map(snappy.decompress_raw_len, _snappy_blocks(memoryview(stored))))
+        except (DecompressionError, ValueError, OSError, OverflowError) as error:
+            raise _corrupt(number, error) from None
+    if number != _ZSTD or len(stored) < 5 or stored[:4] != _ZSTD_MAGIC:
+        return 0
+    # The optional content size of the first frame (RFC 8878, section 3.1.1.1).
+    descriptor = stored[4]
+    single_segment = descriptor >> 5 & 1
+    width = (single_segment, 2, 4, 8)[descriptor >> 6]
+    at = 6 - single_segment + (0, 1, 2, 4)[descriptor & 3]
+    return int.from_bytes(stored[at : at + width], "little") + (256 if width == 2 else 0)
+
+
+def _corrupt(number: int, error: Exception) -> CorruptBatch:
+    return CorruptBatch(f"cannot decompress the {codec_name(number)} body: {error}")
 
 
 def _snappy_blocks(stored: memoryview) -> Iterator[memoryview]:

@@ -1,0 +1,164 @@
+"""The memory budget for decompressing and decoding batches, shared by all threads of a broker.
+
+Work on a small batch takes a few MiB and never waits; the number of threads bounds it. All other work holds one of two
+shares, each of which serves one holder at a time, in order of arrival. Medium batches therefore never wait for large
+ones. The holder of `MEDIUM` may wait for `LARGE` but not the reverse, and every holder has a thread, so there is no
+deadlock.
+
+Threads that only decode, such as the compactor's, block in `hold`. The event loop and shared thread pools use `run`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import traceback
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future
+from contextlib import contextmanager
+from typing import TypeVar
+
+from flyq.model.errors import BrokerBusy
+
+_T = TypeVar("_T")
+
+
+class Share:
+    """A first-in, first-out lock. A waiter is a callback, which returns False if it no longer wants the share."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._taken = False
+        self._waiters: deque[Callable[[], bool]] = deque()
+
+    @property
+    def waiting(self) -> int:
+        """The number of waiters."""
+        return len(self._waiters)
+
+    def request(self, granted: Callable[[], bool]) -> None:
+        """Call `granted` when the share is free, in this thread or in the one that releases it."""
+        with self._lock:
+            self._waiters.append(granted)
+            if self._taken:
+                return
+            self._taken = True
+        self.release()
+
+    def release(self) -> None:
+        """Pass the share to the next waiter."""
+        while True:
+            with self._lock:
+                if not self._waiters:
+                    self._taken = False
+                    return
+                granted = self._waiters.popleft()
+            if granted():
+                return
+
+
+MEDIUM = Share()
+"""A body of up to `MEDIUM_BODY_BYTES`, and the decoded records of one slice."""
+LARGE = Share()
+"""The same for a body of up to `MAX_DECOMPRESSED_BYTES`."""
+
+
+class _Thread(threading.local):
+    held: Share | None = None
+    may_block = True
+
+
+class _ShareNeeded(BaseException):
+    """Ends an attempt of `run`. Not an `Exception`, so that the work's own handlers let it pass."""
+
+    def __init__(self, share: Share) -> None:
+        self.share = share
+
+
+_thread = _Thread()
+
+
+@contextmanager
+def hold(share: Share) -> Iterator[None]:
+    """Hold a share, blocking until it is free. Reentrant. Do not sleep or wait for I/O while holding it."""
+    before = _thread.held
+    if before is share or before is LARGE:
+        yield
+        return
+    if not _thread.may_block:
+        raise _ShareNeeded(share)
+    granted = threading.Event()
+
+    def wake() -> bool:
+        granted.set()
+        return True
+
+    share.request(wake)
+    granted.wait()
+    _thread.held = share
+    try:
+        yield
+    finally:
+        _thread.held = before
+        share.release()
+
+
+async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
+    """Run `work` in `executor`, without ever blocking one of its threads on the budget.
+
+    Work that needs a share is abandoned, waits without a thread, and runs again from the start in a thread of its own.
+    It must therefore be repeatable. It keeps the share until it returns, so it should cover one large batch at most.
+
+    Raises:
+        BrokerBusy: No thread can be started.
+    """
+    outcome = await asyncio.get_running_loop().run_in_executor(executor, _attempt, work, None)
+    while isinstance(outcome, Share):
+        outcome = await asyncio.wrap_future(_submit(work, outcome))
+    return outcome
+
+
+def release_frames(error: BaseException | None) -> None:
+    """Clear the local variables in an error's traceback, which would keep a decompressed body alive."""
+    while error is not None:
+        traceback.clear_frames(error.__traceback__)
+        error = error.__context__
+
+
+def _attempt(work: Callable[[], _T], held: Share | None) -> _T | Share:
+    _thread.held, _thread.may_block = held, False
+    try:
+        return work()
+    except _ShareNeeded as needed:
+        return needed.share
+    except Exception as error:
+        release_frames(error)
+        raise
+    finally:
+        _thread.held, _thread.may_block = None, True
+
+
+def _submit(work: Callable[[], _T], share: Share) -> Future[_T | Share]:
+    future: Future[_T | Share] = Future()
+
+    def main() -> None:
+        try:
+            future.set_result(_attempt(work, share))
+        except BaseException as error:
+            future.set_exception(error)
+        finally:
+            share.release()
+
+    def start() -> bool:
+        if not future.set_running_or_notify_cancel():
+            return False
+        try:
+            threading.Thread(target=main, name="flyq-decode").start()
+        except RuntimeError as error:
+            future.set_exception(BrokerBusy(f"records cannot be decoded now: {error}"))
+            return False
+        return True
+
+    share.request(start)
+    return future
