@@ -12,12 +12,12 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
 
+from flyq.host.interpreter import module_command, module_environment
+
 _SIZE = struct.Struct(">Q")
-_SECRET_PREFIX = "FLYQ_"
 
 
 class Helper:
@@ -26,14 +26,13 @@ class Helper:
     def __init__(self, module: str, arguments: Sequence[str]) -> None:
         """Start `python -m module arguments`, which calls `answer`. Raises `OSError`."""
         ours, theirs = socket.socketpair()
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(_SECRET_PREFIX)}
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", module, *arguments],
+                [*module_command(module), *arguments],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                env=environment,
+                env=module_environment(),
                 start_new_session=True,
             )
         except BaseException:

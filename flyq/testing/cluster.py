@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
-import os
 import signal
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -16,6 +14,7 @@ from flyq.app.new_broker import plan_join, write_broker
 from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
 from flyq.host.child import Child, last_lines
 from flyq.host.clock import Clock, SystemClock
+from flyq.host.interpreter import module_command, module_environment
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import reserved_ports
 from flyq.model.errors import (
@@ -128,10 +127,8 @@ class LocalCluster:
 
     async def launch(self, broker_id: int) -> None:
         """Start a stopped broker without waiting. The caller's `FLYQ_*` variables are not passed on."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
-        environment.update(self._environment)
-        # With -P, modules in the working directory cannot shadow the broker's imports.
-        command = [sys.executable, "-P", "-m", "flyq", "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
+        environment = {**module_environment(), **self._environment}
+        command = [*module_command("flyq"), "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
         try:
             child = await Child.start(command, self._log(broker_id), environment)
         except OSError as error:

@@ -92,3 +92,12 @@ async def test_a_commit_drops_the_offsets_of_a_deleted_topic(client, subscriptio
         assert (await consumer.committed(kept))[kept].offset == 0
         with pytest.raises(flyq.errors.CommitFailed):
             await consumer.commit({flyq.TopicPartition("never-read", 0): 1})
+
+
+@pytest.mark.parametrize("prefix", ["", "(?!x)"])
+async def test_unrelated_topic_does_not_hang_a_pattern(client, prefix) -> None:
+    await create_with_record(client, "warehouse-inventory-reconciliation-changelog", b"0")
+    await create_with_record(client, "shop.events", b"1")
+    pattern = prefix + r"([a-z]+[._-]?)+\.events"
+    async with asyncio.timeout(30), client.consumer(pattern=pattern, auto_offset_reset="earliest") as consumer:
+        assert (await consumer.getone()).value == b"1"

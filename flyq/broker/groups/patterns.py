@@ -1,88 +1,141 @@
-"""Resolve the regular expressions that KIP-848 members subscribe to, and cache the results."""
+"""Resolve the regular expressions that KIP-848 members subscribe to. Each topic name is matched once per pattern.
+
+Names are numbered in the order in which they appear, and a pattern remembers the last number that it was matched
+against. Patterns take short turns in one helper process, which ends when it is idle.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import Collection
-from contextlib import suppress
+import logging
+from bisect import bisect_right
+from collections.abc import Collection, Iterable
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from itertools import count
 
-from flyq.broker.groups import pattern_worker
-from flyq.host.helper import Helper
+from flyq.host.pattern_worker import MAX_NAMES, NAME_SECONDS, PatternProcess
 from flyq.model.errors import BrokerBusy, InvalidPattern
 
+_log = logging.getLogger("flyq.broker")
+
 MAX_PATTERNS = 1_000
-MAX_WAITING = 100
-START_SECONDS = 20.0
+IDLE_SECONDS = 60.0
+_SLOW_SECONDS = 0.02
+
+
+@dataclass(eq=False)
+class _Pattern:
+    text: str
+    error: str | None = None
+    """Empty if the pattern is valid, and None until it has been compiled."""
+    position: int = -1
+    matched: list[str] = field(default_factory=list)
+    is_slow: bool = False
+    has_warned: bool = False
 
 
 class TopicPatterns:
-    """Evaluates one pattern at a time, and again only after the set of topics has changed."""
+    """The results of the most recently used patterns."""
 
     def __init__(self) -> None:
         self._source: Collection[str] = ()
-        self._names: frozenset[str] = frozenset()
-        self._results: dict[bytes, list[str] | str] = {}
-        self._running: dict[bytes, asyncio.Task[list[str] | str | None]] = {}
-        self._lock = asyncio.Lock()
+        self._counter = count()
+        self._numbers: dict[str, int] = {}
+        self._names: list[str] = []
+        self._patterns: dict[bytes, _Pattern] = {}
+        self._running: dict[_Pattern, asyncio.Task[None]] = {}
+        self._process = PatternProcess()
+        self._turn = asyncio.Lock()
+        self._slow_turn = asyncio.Lock()
+        """Only one slow pattern at a time queues for a turn, so that many cannot delay the others."""
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._stopped = False
 
-    async def match(self, pattern: bytes, topics: Collection[str], timeout: float) -> list[str]:
-        """Return the matching names of the immutable collection `topics`.
+    async def match(
+        self, pattern: bytes, topics: Collection[str], timeout: float, previous: Iterable[str] = ()
+    ) -> list[str]:
+        """Return the names of the immutable collection `topics` that are known to match after `timeout` seconds.
+
+        Matching continues in the background. Names in `previous` count as matches until their turn has come.
 
         Raises:
-            InvalidPattern: The pattern is malformed or too slow.
-            BrokerBusy: There is no result after `timeout` seconds. The evaluation continues.
+            InvalidPattern: The pattern is malformed.
+            BrokerBusy: The pattern has not been compiled yet.
         """
-        if topics is not self._source:
-            self._source, names = topics, frozenset(topics)
-            if names != self._names:
-                self._names = names
-                self._results.clear()
-        result = self._results.get(pattern)
-        if result is None and pattern not in self._running and len(self._running) < MAX_WAITING:
-            self._running[pattern] = asyncio.create_task(self._evaluate(pattern), name="flyq-topic-pattern")
-        if result is None and pattern in self._running:
-            with suppress(TimeoutError):
-                result = await asyncio.wait_for(asyncio.shield(self._running[pattern]), timeout)
-        if result is None:
+        self._number(topics)
+        entry = self._entry(pattern)
+        if entry not in self._running and len(self._running) < MAX_PATTERNS and self._has_work(entry):
+            self._running[entry] = asyncio.create_task(self._catch_up(entry), name="flyq-topic-pattern")
+        if entry in self._running:
+            await asyncio.wait([self._running[entry]], timeout=timeout)
+        if entry.error is None:
             raise BrokerBusy("the subscription pattern has not been evaluated yet; retry")
-        if isinstance(result, str):
-            raise InvalidPattern(f"invalid subscription pattern: {result}")
-        return result
+        if entry.error:
+            raise InvalidPattern(f"invalid subscription pattern: {entry.error}")
+        numbers = self._numbers
+        entry.matched = [name for name in dict.fromkeys(entry.matched) if name in numbers]
+        return entry.matched + [name for name in previous if numbers.get(name, -1) > entry.position]
 
     async def stop(self) -> None:
-        """Abandon the evaluations that have not finished."""
-        for task in self._running.values():
-            task.cancel()
+        """Wait for the current turn, and end the helper process."""
+        self._stopped = True
         await asyncio.gather(*self._running.values(), return_exceptions=True)
+        self._cancel_idle_timer()
+        self._process.end()
 
-    async def _evaluate(self, pattern: bytes) -> list[str] | str | None:
+    def _number(self, topics: Collection[str]) -> None:
+        if topics is not self._source:
+            self._source, present, known = topics, set(topics), self._numbers
+            self._numbers = {name: number for name, number in known.items() if name in present}
+            self._numbers.update((name, next(self._counter)) for name in topics if name not in known)
+            self._names = list(self._numbers)
+
+    def _entry(self, pattern: bytes) -> _Pattern:
+        entry = self._patterns.pop(pattern, None) or _Pattern(pattern.decode(errors="replace"))
+        if len(self._patterns) >= MAX_PATTERNS:
+            del self._patterns[next(iter(self._patterns))]
+        self._patterns[pattern] = entry
+        return entry
+
+    def _has_work(self, entry: _Pattern) -> bool:
+        if self._stopped or entry.error:
+            return False
+        return entry.error is None or (bool(self._names) and self._numbers[self._names[-1]] > entry.position)
+
+    async def _catch_up(self, entry: _Pattern) -> None:
+        self._cancel_idle_timer()
         try:
-            async with self._lock:
-                result = await asyncio.to_thread(_run_worker, pattern, names := self._names)
-        except (OSError, EOFError):
-            return None
+            while self._has_work(entry):
+                async with self._slow_turn if entry.is_slow else nullcontext(), self._turn:
+                    if self._has_work(entry):
+                        await self._take_turn(entry)
+        except (OSError, EOFError) as error:
+            entry.is_slow = True
+            _log.warning("the process that matches subscription patterns failed and will be restarted: %r", error)
         finally:
-            del self._running[pattern]
-        if names is self._names:
-            if len(self._results) >= MAX_PATTERNS:
-                del self._results[next(iter(self._results))]
-            self._results[pattern] = result
-        return result
+            del self._running[entry]
+            if not self._running:
+                self._cancel_idle_timer()
+                self._idle_timer = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._process.end)
 
+    async def _take_turn(self, entry: _Pattern) -> None:
+        numbers = self._numbers
+        start = bisect_right(self._names, entry.position, key=numbers.__getitem__)
+        names = self._names[start : start + MAX_NAMES]
+        progress = await asyncio.to_thread(self._process.match, entry.text, None, names)
+        entry.error, entry.is_slow = progress.error, progress.seconds > _SLOW_SECONDS
+        entry.matched += [names[index] for index in progress.matched]
+        if progress.done:
+            entry.position = numbers[names[progress.done - 1]]
+        if progress.too_slow and not entry.has_warned:
+            entry.has_warned = True
+            _log.warning(
+                "subscription pattern %.200r skips topic %s and any other that takes more than %g s to match; "
+                "use RE2 syntax, which has no such limit",
+                *(entry.text, names[progress.too_slow[0]], NAME_SECONDS),
+            )
 
-def _run_worker(pattern: bytes, names: frozenset[str]) -> list[str] | str:
-    helper = Helper(pattern_worker.__name__, ())
-    try:
-        helper.ask(b'["", []]', START_SECONDS)  # the time limit must not include the start of the interpreter
-        request = json.dumps([pattern.decode(errors="replace"), list(names)]).encode()
-        try:
-            result = json.loads(helper.ask(request, pattern_worker.MATCH_SECONDS))
-        except TimeoutError:
-            return f"matching took longer than {pattern_worker.MATCH_SECONDS:g} s"
-    finally:
-        helper.end()
-    if isinstance(result, str):
-        return result
-    matched = set(result)
-    return [name for name in names if name in matched]  # shares the strings of the metadata
+    def _cancel_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()

@@ -28,7 +28,7 @@ from flyq.model.security import Operation, ResourceKind
 
 NEW_PATTERN_SECONDS = 5.0
 KNOWN_PATTERN_SECONDS = 0.3
-"""After this long a member keeps its topics for now, so that the patterns of others cannot end its session."""
+"""After this long a member gets the matches found so far, so that the patterns of others cannot end its session."""
 
 
 class ClassicGroupHandlers:
@@ -113,9 +113,10 @@ class ConsumerHeartbeatHandler:
         topics = set(subscription.topics)
         if subscription.pattern:
             timeout = NEW_PATTERN_SECONDS if changed else KNOWN_PATTERN_SECONDS
+            previous = () if changed else self._stored_topics(cast(ConsumerHeartbeatRequest, request.message))
             try:
                 names = await self._directory.driver.patterns.match(
-                    subscription.pattern, self._context.image().topics, timeout
+                    subscription.pattern, self._context.image().topics_by_name, timeout, previous
                 )
             except (BrokerBusy, InvalidPattern):
                 if changed:
@@ -127,6 +128,12 @@ class ConsumerHeartbeatHandler:
                 f"a member can subscribe to at most {MAX_KAFKA_SUBSCRIBED_TOPICS} topics, not {len(topics)}"
             )
         return sorted(topics)
+
+    def _stored_topics(self, message: ConsumerHeartbeatRequest) -> tuple[str, ...]:
+        groups = self._context.image().groups
+        group = None if groups is None else groups.group(message.group)
+        member = None if group is None else group.members.get(message.member)
+        return () if member is None else member.topics
 
 
 def _valid_names(names: list[str]) -> tuple[str, ...]:

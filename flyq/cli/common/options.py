@@ -13,6 +13,7 @@ import click
 
 from flyq.cli.common.exit_codes import FAILED
 from flyq.cli.common.output import FORMATS, TABLE, note
+from flyq.host.name_pattern import NamePattern
 from flyq.model.errors import ConfigError, UsageError
 
 config_file_option = click.option(
@@ -115,10 +116,12 @@ def matching(names: Sequence[str], known: Iterable[str], *, regex: bool) -> list
     if not regex:
         return list(dict.fromkeys(names))
     try:
-        patterns = [re.compile(name) for name in names]
+        patterns = [NamePattern(re.compile(name)) for name in names]
     except re.error as error:
         raise UsageError(f"not a regular expression: {error}") from None
-    return [name for name in known if any(pattern.fullmatch(name) for pattern in patterns)]
+    known = list(known)
+    matched = {name for pattern in patterns for name in pattern.select(known)}
+    return [name for name in known if name in matched]
 
 
 def confirm(question: str, *, yes: bool) -> None:

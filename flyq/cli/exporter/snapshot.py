@@ -13,6 +13,7 @@ from flyq.cli.admin.groups.view import layers
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import MOST_GROUPS, Sample, SampleRequest, take_sample
 from flyq.client.consumer.lag import OffsetLag
+from flyq.host.name_pattern import NamePattern
 from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
 
@@ -33,18 +34,20 @@ _READ_SECONDS = 5.0
 class NameFilter(NamedTuple):
     """Topics and groups by regular expressions for whole names: those that fit the first and not the second."""
 
-    topics: re.Pattern[str]
-    no_topics: re.Pattern[str]
-    groups: re.Pattern[str]
-    no_groups: re.Pattern[str]
+    topics: NamePattern
+    no_topics: NamePattern
+    groups: NamePattern
+    no_groups: NamePattern
 
-    def has_topic(self, name: str) -> bool:
-        return bool(self.topics.fullmatch(name)) and not self.no_topics.fullmatch(name)
+    def select_topics(self, names: Iterable[str]) -> set[str]:
+        included = self.topics.select(names)
+        return set(included).difference(self.no_topics.select(included))
 
-    def has_group(self, group: bytes) -> bool:
-        """The same for a group, by its id as it is shown."""
-        name = id_text(group)
-        return bool(self.groups.fullmatch(name)) and not self.no_groups.fullmatch(name)
+    def select_groups(self, groups: Sequence[bytes]) -> set[bytes]:
+        """Group ids are matched as they are shown."""
+        included = self.groups.select(map(id_text, groups))
+        selected = set(included).difference(self.no_groups.select(included))
+        return {group for group in groups if id_text(group) in selected}
 
 
 def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> NameFilter:
@@ -52,7 +55,7 @@ def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> NameFilt
     found = []
     for text in (topics, no_topics, groups, no_groups):
         try:
-            found.append(re.compile(text))
+            found.append(NamePattern(re.compile(text)))
         except re.error as error:
             raise UsageError(f"{text!r} is not a regular expression: {error}") from None
     return NameFilter(*found)
@@ -91,10 +94,11 @@ class ClusterPoller:
         """Raises when no broker answers in time."""
         try:
             async with asyncio.timeout(_LOOK_SECONDS):
-                sample = await take_sample(client, SampleRequest(groups=self._chosen.has_group))
+                sample = await take_sample(client, SampleRequest(groups=self._chosen.select_groups))
         except TimeoutError:
             raise RequestTimedOut(f"the brokers did not respond within {_LOOK_SECONDS:g} s") from None
-        states = [state for state in sample.states if self._chosen.has_topic(state.topic)]
+        topics = await asyncio.to_thread(self._chosen.select_topics, {state.topic for state in sample.states})
+        states = [state for state in sample.states if state.topic in topics]
         positions, left_out = await self._positions(client, sample, states)
         return ClusterSnapshot(
             sample,

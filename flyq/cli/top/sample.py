@@ -32,7 +32,7 @@ class SampleRequest(NamedTuple):
 
     topics: Sequence[str] = ()
     regex: bool = False
-    groups: Callable[[bytes], bool] | None = None
+    groups: Callable[[Sequence[bytes]], set[bytes]] | None = None
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -73,12 +73,14 @@ async def take_sample(client: Client, asked: SampleRequest) -> Sample:
 
 
 async def _groups(
-    client: Client, asked: Callable[[bytes], bool] | None, errors: list[str]
+    client: Client, asked: Callable[[Sequence[bytes]], set[bytes]] | None, errors: list[str]
 ) -> tuple[list[GroupListing], dict[bytes, GroupInfo]]:
     listings: list[GroupListing] = []
     try:
         async with asyncio.timeout(_GROUPS_SECONDS):
-            listings = [one for one in await client.admin.list_groups() if asked is None or asked(one.group)]
+            every = await client.admin.list_groups()
+            selected = None if asked is None else await asyncio.to_thread(asked, [one.group for one in every])
+            listings = [one for one in every if selected is None or one.group in selected]
             wanted = sorted(listings, key=lambda listing: not listing.members)[:MOST_GROUPS]
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(expected)

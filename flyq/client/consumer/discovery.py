@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.events import log
+from flyq.host.name_pattern import NamePattern
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopic, UnknownTopicId, UsageError
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, MetadataRequest, MetadataResponse
 from flyq.model.names import check_topic_name, is_internal
@@ -28,6 +29,7 @@ class TopicDiscovery:
                 self.pattern.match("")  # fails for a bytes pattern
         except (re.error, TypeError) as error:
             raise UsageError(f"pattern {pattern!r} is not a valid regular expression: {error}") from None
+        self._matcher = None if self.pattern is None else NamePattern(self.pattern)
         self.excluded: set[str] = set()
         self._cluster = cluster
         self._names = [check_topic_name(name) for name in names]
@@ -82,7 +84,7 @@ class TopicDiscovery:
         }
 
     async def _matches(self) -> list[str]:
-        if self.pattern is None:
+        if self._matcher is None:
             return []
         names: list[str] = []
         after, partitions = "", 0
@@ -93,7 +95,10 @@ class TopicDiscovery:
             if not (after := page.next_page):
                 break
         self._interval = max(1.0, partitions / _PARTITIONS_PER_SECOND)
-        return [name for name in names if not is_internal(name) and self.pattern.fullmatch(name)]
+        names = [name for name in names if not is_internal(name)]
+        if self._matcher.is_isolated:
+            return await asyncio.to_thread(self._matcher.select, names)
+        return self._matcher.select(names)
 
     async def _is_readable(self, topic: TopicView) -> bool:
         """Try a fetch, since listings include topics that may only be written. Any broker checks the ACLs."""

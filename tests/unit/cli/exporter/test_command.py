@@ -88,7 +88,8 @@ def test_nobody_answers() -> None:
 
 def test_choice() -> None:
     some = chosen("orders.*", "orders-old", ".*", r"g\\xff")
-    assert [name for name in ("orders", "orders-old", "my-orders") if some.has_topic(name)] == ["orders"]
-    assert [group for group in (b"g", b"g\xff") if some.has_group(group)] == [b"g"]
+    assert some.select_topics(("orders", "orders-old", "my-orders")) == {"orders"}
+    assert some.select_groups((b"g", b"g\xff")) == {b"g"}
+    assert chosen("(a+)+b", "", "", "").select_topics(("a" * 200, "ab")) == {"ab"}
     with pytest.raises(UsageError, match="not a regular expression"):
         chosen("(", "", "", "")

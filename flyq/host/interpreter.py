@@ -1,0 +1,27 @@
+"""The command and environment with which FlyQ starts one of its modules in another Python process."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+_SECRET_PREFIX = "FLYQ_"
+_PACKAGE_PARENT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+
+
+def module_command(module: str) -> list[str]:
+    """With -P, files in the working directory cannot shadow the module's imports."""
+    return [sys.executable, "-P", *["-s"] * sys.flags.no_user_site, "-m", module]
+
+
+def module_environment() -> dict[str, str]:
+    """Return this process's environment without `FLYQ_*` variables, and without any that the interpreter ignores."""
+    dropped = (_SECRET_PREFIX, "PYTHON") if sys.flags.ignore_environment else (_SECRET_PREFIX,)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
+    # An empty entry, as `PYTHONPATH=$PYTHONPATH:x` can leave, stands for the working directory.
+    path = [entry for entry in environment.pop("PYTHONPATH", "").split(os.pathsep) if entry]
+    if not sys.flags.safe_path and sys.path[:1] == [_PACKAGE_PARENT]:
+        path.insert(0, _PACKAGE_PARENT)  # FlyQ itself was loaded from the entry that -P removes
+    if path:
+        environment["PYTHONPATH"] = os.pathsep.join(path)
+    return environment

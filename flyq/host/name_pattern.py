@@ -1,0 +1,67 @@
+"""Match a user's Python pattern against names that others choose, without letting one name block the process."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable
+
+from flyq.host.pattern_worker import MAX_NAMES, NAME_SECONDS, PatternProcess
+from flyq.model.regex import compile_equivalent
+
+_log = logging.getLogger("flyq.client")
+
+_REPEATED_GROUP = re.compile(r"\)\s*[*+{]")
+_MAX_REPETITIONS = 3
+"""Without a repeated group, `re` needs about length ** repetitions steps at worst."""
+
+
+class NamePattern:
+    """Uses `re` if the pattern cannot backtrack far, otherwise RE2, or failing that `re` in a helper process."""
+
+    def __init__(self, pattern: re.Pattern[str]) -> None:
+        self._pattern = pattern
+        text = pattern.pattern
+        self._is_simple = not _REPEATED_GROUP.search(text) and sum(map(text.count, "*+{")) <= _MAX_REPETITIONS
+        self._re2: Callable[[str], bool] | None = None if self._is_simple else compile_equivalent(pattern)
+        self._results: dict[str, bool] = {}
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether new topic names need the helper process, which `select` waits for."""
+        return not self._is_simple and self._re2 is None
+
+    def select(self, names: Iterable[str]) -> list[str]:
+        """Return the names that match in full. Blocks, but only for names that the previous call did not have."""
+        known = self._results
+        results = {name: known[name] if name in known else self._match_here(name) for name in names}
+        isolated = self._match_isolated([name for name, result in results.items() if result is None])
+        self._results = {name: bool(result) or name in isolated for name, result in results.items()}
+        return [name for name, result in results.items() if result or name in isolated]
+
+    def _match_here(self, name: str) -> bool | None:
+        if self._is_simple:
+            return self._pattern.fullmatch(name) is not None
+        return self._re2(name) if self._re2 is not None and name.isascii() and name.isprintable() else None
+
+    def _match_isolated(self, names: list[str]) -> set[str]:
+        pattern, process = self._pattern, PatternProcess()
+        matched: set[str] = set()
+        at = 0
+        try:
+            while at < len(names):
+                progress = process.match(pattern.pattern, pattern.flags, names[at : at + MAX_NAMES])
+                if progress.error:
+                    break
+                matched.update(names[at + index] for index in progress.matched)
+                for index in progress.too_slow:
+                    _log.warning(
+                        "skipping %r: matching it against %r takes more than %g s",
+                        *(names[at + index], pattern.pattern, NAME_SECONDS),
+                    )
+                at += progress.done
+        except (OSError, EOFError) as error:  # an embedded interpreter may be unable to start another
+            _log.warning("matching %r without a time limit: the helper process failed: %r", pattern.pattern, error)
+        finally:
+            process.end()
+        return matched.union(filter(pattern.fullmatch, names[at:]))

@@ -1,0 +1,132 @@
+"""The helper process that matches names against a regular expression, and its client.
+
+RE2 matches in linear time, but compiling a pattern can take a second. Python's `re` backtracks, and only a signal
+interrupts it. The limits count CPU time, so that the load of the machine does not change a result.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from flyq.host.helper import Helper, answer
+from flyq.model.limits import MIB
+from flyq.model.regex import OPEN_REPETITION, compile_re2, python_spelling
+
+NAME_SECONDS = 0.1
+"""A name for which `re` needs longer counts as not matching."""
+MAX_NAMES = 2_000
+"""In one request."""
+_COMPILE_SECONDS = 2.0
+_TURN_SECONDS = 0.05
+_RESPONSE_SECONDS = 30.0
+
+
+class Progress(NamedTuple):
+    """The result for the first `done` names of a request. `error` says why the pattern is invalid."""
+
+    done: int = 0
+    matched: Sequence[int] = ()
+    too_slow: Sequence[int] = ()
+    seconds: float = 0.0
+    error: str = ""
+
+
+class PatternProcess:
+    """Starts the helper when it is needed. The methods block, and are for one thread at a time."""
+
+    def __init__(self) -> None:
+        self._helper: Helper | None = None
+
+    def match(self, pattern: str, flags: int | None, names: Sequence[str]) -> Progress:
+        """Match at least one of the names in full, if there are any.
+
+        `flags` are those of a Python pattern, or None for Kafka's syntax. Raises `OSError` and `EOFError`.
+        """
+        if self._helper is None:
+            self._helper = Helper(__name__, ())
+        try:
+            request = json.dumps([pattern, flags, names[:MAX_NAMES]]).encode()
+            return Progress(*json.loads(self._helper.ask(request, _RESPONSE_SECONDS)))
+        except BaseException:
+            self.end()
+            raise
+
+    def end(self) -> None:
+        """End the helper, if it is running."""
+        helper, self._helper = self._helper, None
+        if helper is not None:
+            helper.end()
+
+
+def _respond(request: bytes) -> bytes:
+    return json.dumps(_match(*json.loads(request))).encode()
+
+
+def _match(pattern: str, flags: int | None, names: list[str]) -> Progress:
+    start = time.process_time()
+    try:
+        matches = _compile_kafka(pattern) if flags is None else _compile_python(pattern, flags)
+    except ValueError as error:
+        return Progress(error=str(error))
+    end = time.process_time() + _TURN_SECONDS
+    done, matched, too_slow = 0, [], []
+    while done < len(names) and (not done or time.process_time() < end):
+        try:
+            if matches(names[done]):
+                matched.append(done)
+        except (TimeoutError, MemoryError):
+            too_slow.append(done)
+        done += 1
+    return Progress(done, matched, too_slow, time.process_time() - start)
+
+
+def _compile_kafka(pattern: str) -> Callable[[str], bool]:
+    """Prefer RE2. FlyQ 0.2.0 used `re`, so what only that accepts stays valid."""
+    if OPEN_REPETITION.search(pattern):
+        with suppress(ValueError):
+            return _compile_python(python_spelling(pattern), 0)
+    try:
+        return compile_re2(pattern)
+    except ValueError:
+        with suppress(ValueError):
+            return _compile_python(python_spelling(pattern), 0)
+        raise
+
+
+def _compile_python(pattern: str, flags: int) -> Callable[[str], bool]:
+    re.purge()  # cached patterns would count towards the memory limit
+    try:
+        with _time_limit(_COMPILE_SECONDS):
+            compiled = re.compile(pattern, flags)
+    except (re.error, OverflowError, RecursionError, MemoryError, TimeoutError) as error:
+        raise ValueError(str(error) or type(error).__name__) from None
+
+    def matches(name: str) -> bool:
+        with _time_limit(NAME_SECONDS):
+            return compiled.fullmatch(name) is not None
+
+    return matches
+
+
+@contextmanager
+def _time_limit(seconds: float) -> Iterator[None]:
+    signal.setitimer(signal.ITIMER_PROF, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_PROF, 0)
+
+
+def _time_out(*_: object) -> None:
+    raise TimeoutError
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGPROF, _time_out)
+    answer(_respond, _RESPONSE_SECONDS, 256 * MIB)
