@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from functools import partial
 
+from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
 from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
 from flyq.metadata.image.delta import groups_delta
@@ -47,6 +48,7 @@ class OffsetsLogs:
         """Logs that could not be created, with the reason."""
         self._context = context
         self._cluster_id = cluster_id
+        self._kafka_reader = KafkaOffsetsReader(context)
         self._groups: GroupsImage | None = None
         self._opened: Mapping[PartitionId, Log] = {}
         self._queue: deque[GroupsChanged] = deque()
@@ -59,6 +61,7 @@ class OffsetsLogs:
         """Begin with what the broker found at its start, and metadata as it is now. Raises `StorageFailed`."""
         self._opened = opened
         self._groups = image.groups
+        self._kafka_reader.update(image)
         if image.groups is not None:
             try:
                 await self._open(image.groups)
@@ -72,6 +75,7 @@ class OffsetsLogs:
         """Metadata is `after` now; `records` None: by a snapshot."""
         delta = groups_delta(before, after, records)
         self._groups = after.groups
+        self._kafka_reader.update(after)
         if after.groups is None:
             return
         for number in delta.coordinators:
@@ -112,7 +116,7 @@ class OffsetsLogs:
         for partition_id in wanted:
             number, log = partition_id.partition, logs[partition_id]
             self.partitions[partition_id] = OffsetsPartition(
-                partition_id, OFFSETS_TOPIC, log, self._context, partial(self._rebuild_soon, number)
+                partition_id, OFFSETS_TOPIC, log, self._context, partial(self._rebuild_soon, number), self._kafka_reader
             )
             self._show_epoch(groups.topic_id, number)
             # whatever is in it was applied, and so committed

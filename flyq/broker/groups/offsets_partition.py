@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from typing import Any
 
+from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptLog, FencedLeaderEpoch, InternalTopic, LogClosed, NotReady, OffsetOutOfRange
 from flyq.model.ids import PartitionId
@@ -25,7 +27,13 @@ class OffsetsPartition:
     that: the log is damaged."""
 
     def __init__(
-        self, partition_id: PartitionId, topic: str, log: Log, context: ReplicaContext, rebuild: Callable[[], None]
+        self,
+        partition_id: PartitionId,
+        topic: str,
+        log: Log,
+        context: ReplicaContext,
+        rebuild: Callable[[], None],
+        kafka_reader: KafkaOffsetsReader,
     ) -> None:
         self.id = partition_id
         self.topic = topic
@@ -36,6 +44,7 @@ class OffsetsPartition:
         self._rebuild = rebuild
         self._context = context
         self._readers = ReadWaiters()
+        self._kafka_reader = kafka_reader
 
     @property
     def config(self) -> TopicConfig:
@@ -113,6 +122,16 @@ class OffsetsPartition:
             raise self._harmed(error) from error
         return found if found is not None else asyncio.ensure_future(self._from_disk(log, offset, max_bytes, watermark))
 
+    def read_translated(
+        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
+    ) -> ReadResult | asyncio.Future[ReadResult]:
+        """Like `read`, with Kafka's batch format, keys and values."""
+        if offset == self._check_fetch(offset, leader_epoch):
+            return ReadResult(b"", offset, offset)
+        return asyncio.ensure_future(
+            self._kafka_reader.read(lambda size: self.read(offset, size, leader_epoch, last_epoch), max_bytes)
+        )
+
     async def _from_disk(self, log: Log, offset: int, max_bytes: int, watermark: int) -> ReadResult:
         try:
             found = await self._context.run(log.read, offset, max_bytes, watermark)
@@ -179,6 +198,17 @@ class OffsetsPartition:
             raise self._not_ready()
         if self.log.closed:
             raise LogClosed("the broker is stopping")
+
+
+class KafkaOffsetsPartition:
+    """The partition as the Kafka listener serves it. Only `read` differs."""
+
+    def __init__(self, partition: OffsetsPartition) -> None:
+        self._partition = partition
+        self.read = partition.read_translated
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._partition, name)
 
 
 def _nothing() -> None:

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
+from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
 from flyq.broker.services.context import LogContext, Read, ServedPartition
 from flyq.broker.services.converter import RESPONSE_BYTES, ConvertedRead, Converter
 from flyq.broker.services.divergence import check_position
@@ -25,7 +26,14 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
-from flyq.model.messages.core import NO_EPOCH, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.core import (
+    NO_EPOCH,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchResult,
+    KafkaFetchPartition,
+)
 from flyq.model.request import Reply, ServiceRequest
 from flyq.net.eager_future import EagerFuture
 
@@ -141,6 +149,8 @@ class FetchHandler:
             state = self._context.image().partition(partition.id)
             if state is not None:
                 check_position(state, partition, wanted.offset, epoch)
+        if isinstance(partition, OffsetsPartition) and isinstance(wanted, KafkaFetchPartition):
+            return KafkaOffsetsPartition(partition)
         return partition
 
 

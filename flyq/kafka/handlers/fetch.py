@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache, partial
 from typing import NamedTuple, cast
 
@@ -32,7 +32,7 @@ class _Topic(NamedTuple):
     """`header` is the encoded name or UUID and the partition count, which the response repeats."""
 
     header: bytes
-    partitions: list[m.FetchPartition]
+    partitions: Sequence[m.FetchPartition]
     error: int
 
 
@@ -67,7 +67,7 @@ def _read_topic(call: Call, reader: Reader) -> _Topic:
     if call.version < 9:
         rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
     partitions = [
-        m.FetchPartition(topic_id, number, offset, size if size > 0 else 0, epoch)
+        m.KafkaFetchPartition(topic_id, number, offset, size if size > 0 else 0, epoch)
         for number, epoch, offset, size in rows
     ]
     reader.tags()

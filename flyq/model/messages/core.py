@@ -302,6 +302,10 @@ class FetchPartition(PartitionRef):
     position_epoch: Epoch = NO_EPOCH
 
 
+class KafkaFetchPartition(FetchPartition):
+    """From the Kafka listener, which serves `__consumer_offsets` with Kafka's keys and values. Never on the wire."""
+
+
 class FetchRequest(Message):
     """Answered when `min_bytes` are there, or after `max_wait_ms`, or at once when a partition has an error. Batches
     are whole: the first one comes even when it is larger than `max_bytes`. `backwards`: at once what comes right before

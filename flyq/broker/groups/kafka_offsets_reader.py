@@ -1,0 +1,60 @@
+"""Read `__consumer_offsets` as Kafka clients see it. Their keys have topic names, where the log has topic ids (O5)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+
+from flyq.groups.kafka_offset_records import kafka_batch
+from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.model.limits import KIB
+from flyq.records.header import iter_headers
+from flyq.replica.context import ReplicaContext
+from flyq.storage.files.log_types import ReadResult
+
+MAX_DELETED_TOPICS = 10_000
+_READ_BYTES = 64 * KIB
+"""About a thousand records are translated in one turn."""
+
+
+class KafkaOffsetsReader:
+    """Translates one read at a time, in a worker. Readers hold no data while they wait."""
+
+    def __init__(self, context: ReplicaContext) -> None:
+        self._context = context
+        self._topics: Mapping[int, TopicState] = {}
+        self._deleted: OrderedDict[int, str] = OrderedDict()
+        self._turn = asyncio.Semaphore()
+
+    def update(self, image: MetadataImage) -> None:
+        """Remember the names of deleted topics, which the tombstones of their offsets need."""
+        if image.topics_by_id is not self._topics:
+            for topic_id in self._topics.keys() - image.topics_by_id.keys():
+                self._deleted[topic_id] = self._topics[topic_id].name
+            while len(self._deleted) > MAX_DELETED_TOPICS:
+                self._deleted.popitem(last=False)
+            self._topics = image.topics_by_id
+
+    async def read(
+        self, source: Callable[[int], ReadResult | asyncio.Future[ReadResult]], max_bytes: int
+    ) -> ReadResult:
+        """Call `source` with a size, and return the translated batches that fit into `max_bytes`, at least one."""
+        async with self._turn:
+            result = source(min(max_bytes, _READ_BYTES))
+            stored = await result if isinstance(result, asyncio.Future) else result
+            return await self._context.run(self._translate, stored, max_bytes)
+
+    def _translate(self, stored: ReadResult, max_bytes: int) -> ReadResult:
+        data, view, next_offset = bytearray(), memoryview(stored.data), stored.next_offset
+        for at, header in iter_headers(view):
+            batch = kafka_batch(view[at : at + header.size], header, self._topic_name)
+            if data and len(data) + len(batch) > max_bytes:
+                next_offset = header.base_offset
+                break
+            data += batch
+        return ReadResult(data, stored.start_offset, next_offset)
+
+    def _topic_name(self, topic_id: int) -> str | None:
+        topic = self._topics.get(topic_id)
+        return self._deleted.get(topic_id) if topic is None else topic.name
