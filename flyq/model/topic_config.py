@@ -70,7 +70,7 @@ class TopicConfig(msgspec.Struct, frozen=True):
     max_message_bytes: int = 8 * MIB
     min_insync_replicas: int = 2
     partitioner: str = "sticky-key-hash"
-    validate_records: str = "header"
+    validate_records: str = "full"
     validators: str = ""
 
     def index_strategy_of(self, partition: int) -> str:
@@ -241,7 +241,9 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
         _int(1, 5), "in-sync replicas required for acks=all (capped at the replication factor)"
     ),
     "partitioner": ConfigKey(_name, "how producers assign records to partitions"),
-    "validate.records": ConfigKey(_choice("header", "full"), "full decodes every batch before it is accepted"),
+    "validate.records": ConfigKey(
+        _choice("header", "full"), "full checks every produced record; header checks only batch headers and checksums"
+    ),
     "validators": ConfigKey(_rules, "validators for every batch, such as key-required,header-required:trace-id"),
 }
 

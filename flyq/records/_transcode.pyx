@@ -1,12 +1,13 @@
 # cython: boundscheck=False, wraparound=False
-"""Transcodes plain batch bodies between magic 2 and magic 3 without creating Python objects.
+"""Scans plain batch bodies, and transcodes them between magic 2 and magic 3, without creating Python objects.
 
-Each function validates in one pass and writes its output in a second, after `reserve` uninitialized bytes. It returns
-None for a body that is malformed or exceeds a limit; the caller then uses the Python decoders, which name the cause.
+Transcoding validates in one pass and writes its output in a second, after `reserve` uninitialized bytes. Each function
+returns None for a body that is malformed or exceeds a limit; the caller then uses the Python code, which names the cause.
 """
 
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint64_t
+from libc.stdint cimport INT64_MIN, int32_t, int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from flyq.model import limits
@@ -28,6 +29,7 @@ cdef enum:
     CBOR_NULL = 0xF6
     MAX_RECORD_GROWTH = 13  # in magic 2: length 5, attributes 1, timestamp 2, offset 3, null key 1, no headers 1
     RELEASE_GIL_BYTES = 256 * 1024  # for less, waiting to get the GIL back costs more than the work
+    SCAN_RELEASE_GIL_BYTES = 4 * 1024 * 1024  # a scan skips keys and values
 
 # After an error, a reader is at its end and `failed` stays set.
 cdef struct Reader:
@@ -383,3 +385,80 @@ def to_kafka(const uint8_t[::1] body not None, int32_t count, int32_t last_offse
         return None
     del result[size:]
     return result
+
+
+cdef inline int64_t read_int(Reader* reader) noexcept nogil:
+    """Read a varint of at most five bytes, which is all that Kafka's Java client reads."""
+    cdef const uint8_t* start = reader.at
+    cdef int64_t value = read_varint(reader)
+    return value if reader.at - start <= 5 else fail(reader)
+
+
+cdef bint scan_records(Reader reader, int64_t count, bint keyed, int64_t* largest) noexcept nogil:
+    cdef int64_t number, length, timestamp, headers, pairs = 0, _
+    cdef const uint8_t* start
+    for number in range(count):
+        length = read_int(&reader)
+        start = reader.at
+        read_byte(&reader)
+        timestamp = read_varint(&reader)
+        largest[0] = max(largest[0], timestamp)
+        if read_int(&reader) != number:
+            return False
+        if read_field(&reader, read_int(&reader)).size < 0 and keyed:
+            return False
+        read_field(&reader, read_int(&reader))
+        headers = read_int(&reader)
+        if not 0 <= headers <= min(MAX_PAIRS - pairs, reader.end - reader.at):
+            return False
+        pairs += headers
+        for _ in range(headers):
+            if read_field(&reader, read_int(&reader)).size < 0:
+                return False
+            read_field(&reader, read_int(&reader))
+        if reader.failed or reader.at - start != length:
+            return False
+    return reader.at == reader.end
+
+
+cdef bint scan_columns(Reader reader, int64_t count, bint keyed, int64_t* largest) noexcept nogil:
+    cdef Reader[5] columns
+    cdef int64_t timestamp, _
+    if not find_columns(reader, count, columns) or columns[OFFSETS].at or (keyed and not columns[KEYS].at):
+        return False
+    if keyed:
+        for _ in range(count):
+            if read_string(&columns[KEYS], CBOR_BYTES).size < 0:
+                return False
+    if not columns[TIMESTAMPS].at:
+        largest[0] = 0
+        return True
+    for _ in range(count):
+        timestamp = <int64_t>read_little_endian(&columns[TIMESTAMPS], 8)
+        largest[0] = max(largest[0], timestamp)
+    return True
+
+
+cdef inline bint scan_body(Reader reader, int magic, int64_t count, bint keyed, int64_t* largest) noexcept nogil:
+    return scan_records(reader, count, keyed, largest) if magic == 2 else scan_columns(reader, count, keyed, largest)
+
+
+def scan(body, int magic, int32_t count, bint keyed):
+    """Return the largest timestamp delta of a produced body.
+
+    Returns None also if the offset deltas are not 0, 1, 2 and so on, or if `keyed` and a record has no key.
+    """
+    cdef Py_buffer view
+    cdef int64_t largest = INT64_MIN
+    cdef bint valid
+    PyObject_GetBuffer(body, &view, PyBUF_SIMPLE)
+    cdef Reader reader = Reader(<const uint8_t*>view.buf, <const uint8_t*>view.buf + view.len, False)
+    if not 0 < count <= min(MAX_RECORDS, view.len):
+        valid = False
+    elif view.len >= SCAN_RELEASE_GIL_BYTES:
+        with nogil:
+            valid = scan_body(reader, magic, count, keyed, &largest)
+    else:
+        valid = scan_body(reader, magic, count, keyed, &largest)
+    PyBuffer_Release(&view)
+    return largest if valid else None

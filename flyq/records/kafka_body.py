@@ -7,14 +7,70 @@ headers' names and values. Numbers are zigzag varints. A byte string follows its
 from __future__ import annotations
 
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import repeat
+from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.body import Columns
 from flyq.records.message import Headers
+
+
+class Scan(NamedTuple):
+    """What validation needs to know about a well-formed body of either format."""
+
+    largest_timestamp_delta: int
+    keyless: Sequence[int] = ()
+    """Positions of the records without a key, if they were asked for."""
+    sequential: bool = True
+    """Whether the offset deltas are 0, 1, 2 and so on."""
+
+
+def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
+    """Check the structure of a plain body without copying its records. Raises `CorruptBatch`."""
+    largest, keyless, sequential = -(2**63), array("i"), True
+    at = pairs = number = 0
+    try:
+        for number in range(count):
+            length, start = _read_int(body, at)
+            timestamp, at = _read_varint(body, start + 1)
+            if timestamp > largest:
+                largest = timestamp
+            offset, at = _read_int(body, at)
+            if offset != number:
+                sequential = False
+            if keyed and _read_int(body, at)[0] == -1:
+                keyless.append(number)
+            at = _skip_bytes(body, _skip_bytes(body, at))
+            if body[at]:
+                headers, at = _skip_headers(body, at, MAX_HEADER_PAIRS_PER_BATCH - pairs)
+                pairs += headers
+            else:
+                at += 1
+            if at - start != length:
+                raise ValueError(f"it declares {length} bytes, but has {at - start}")
+    except IndexError:
+        raise CorruptBatch(f"record {number} of {count} is truncated") from None
+    except ValueError as error:
+        raise CorruptBatch(f"record {number} is not valid: {error}") from None
+    if at > len(body):
+        raise CorruptBatch(f"record {number} of {count} is truncated")
+    if at < len(body):
+        raise CorruptBatch(f"{len(body) - at} bytes follow the last record")
+    return Scan(largest, keyless, sequential)
+
+
+def renumber_records(body: Buffer, count: int) -> Iterator[Buffer]:
+    """Yield a plain body that `scan_body` accepted in pieces, with the offset deltas 0, 1, 2 and so on."""
+    view, at = memoryview(body), 0
+    for number in range(count):
+        length, start = _read_int(body, at)
+        offset_at = _read_varint(body, start + 1)[1]
+        key_at, offset, at = _read_int(body, offset_at)[1], _varint(number), start + length
+        yield _varint(length - (key_at - offset_at) + len(offset)) + view[start:offset_at] + offset
+        yield view[key_at:at]
 
 
 def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
@@ -102,6 +158,42 @@ def _read_varint(data: Buffer, at: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << shift
         shift += 7
     return (value >> 1) ^ -(value & 1), at + 1
+
+
+def _read_int(data: Buffer, at: int) -> tuple[int, int]:
+    """Read a varint of at most five bytes, which is all that Kafka's Java client reads."""
+    value = data[at]
+    if value < 0x80:
+        return (value >> 1) ^ -(value & 1), at + 1
+    if data[at + 1] < 0x80:
+        value = value & 0x7F | data[at + 1] << 7
+        return (value >> 1) ^ -(value & 1), at + 2
+    value, end = _read_varint(data, at)
+    if end - at > 5:
+        raise ValueError("a varint exceeds 32 bits")
+    return value, end
+
+
+def _skip_bytes(data: Buffer, at: int) -> int:
+    """The result may be beyond the end of `data`."""
+    length, at = _read_int(data, at)
+    if length >= 0:
+        return at + length
+    if length < -1:
+        raise ValueError(f"a field declares {length} bytes")
+    return at
+
+
+def _skip_headers(data: Buffer, at: int, limit: int) -> tuple[int, int]:
+    count, at = _read_int(data, at)
+    if not 0 <= count <= limit:
+        raise ValueError(f"it declares {count} headers; a batch can have 0 to {MAX_HEADER_PAIRS_PER_BATCH} in total")
+    for _ in range(count):
+        length, at = _read_int(data, at)
+        if length < 0:
+            raise ValueError("a header name is null")
+        at = _skip_bytes(data, at + length)
+    return count, at
 
 
 def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:

@@ -1,13 +1,11 @@
-"""Validates produced batches: header fields, lengths, CRC and record counts.
-
-Bodies of known size are only checked to have at least one byte per record; `validate.records=full` also decodes them.
-"""
+"""Validates the headers of produced batches: fields, lengths, CRC and record counts. See also `record_check`."""
 
 from __future__ import annotations
 
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, InvalidBatch, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_RECORDS_PER_BATCH
+from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.compression import is_known, plain_size
 from flyq.records.header import (
     CODEC_MASK,
@@ -20,12 +18,8 @@ from flyq.records.header import (
     BatchHeader,
     check_batch,
     claimed_size,
-    parse_header,
-    seal,
 )
-from flyq.records.reader import decode_columns, decode_records
 
-_LARGEST_TIMESTAMP = 2**62
 _MAGIC_AT = 16
 
 
@@ -59,45 +53,6 @@ def check_produced(
     return found
 
 
-def check_bodies(data: Buffer, batches: list[tuple[int, BatchHeader]]) -> None:
-    """`validate.records=full`: decode every record. Raises as `decode_records`. Costs CPU: call it in a worker."""
-    view = memoryview(data)
-    for at, header in batches:
-        decode_records(view[at : at + header.size], header)
-
-
-def check_keys(data: Buffer, batches: list[tuple[int, BatchHeader]]) -> None:
-    """`cleanup.policy=compact`: every record has a key (S8). Raises `KeyRequired`, and as `decode_records`. Costs CPU:
-    call it in a worker."""
-    view = memoryview(data)
-    for at, header in batches:
-        keys = decode_columns(view[at : at + header.size], header).keys
-        if keys is None or None in keys:
-            number = 0 if keys is None else keys.index(None)
-            raise KeyRequired(f"record {number} of a batch has no key; compacted topics require keys")
-
-
-def lacks_max_timestamp(header: BatchHeader) -> bool:
-    """Return whether a produced magic 2 batch needs `repair_timestamps`."""
-    return header.max_timestamp < max(header.base_timestamp, 0)
-
-
-def repair_timestamps(data: memoryview, batches: list[tuple[int, BatchHeader]], now_ms: int) -> None:
-    """Set each missing `max_timestamp` in `data` and `batches`. Call it in a worker.
-
-    If no record has a timestamp, the batch gets `now_ms`; otherwise retention would delete it at once. Raises
-    `InvalidBatch`, and as `decode_columns`.
-    """
-    for number, (at, header) in enumerate(batches):
-        if lacks_max_timestamp(header):
-            batch = data[at : at + header.size]
-            largest = header.base_timestamp + max(decode_columns(batch, header).timestamps or (0,))
-            if largest > _LARGEST_TIMESTAMP:
-                raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
-            seal(batch, header._replace(max_timestamp=now_ms if largest < 0 else largest), header.codec)
-            batches[number] = at, parse_header(batch)
-
-
 def _check_fields(header: BatchHeader, data: Buffer, at: int, magic: int) -> None:
     _, length, _, own_magic, _, attributes, delta, first, newest, producer_id, epoch, sequence, count = header
     if own_magic != magic:
@@ -112,8 +67,8 @@ def _check_fields(header: BatchHeader, data: Buffer, at: int, magic: int) -> Non
         raise InvalidBatch(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
     if delta != count - 1:
         raise InvalidBatch(f"last_offset_delta {delta} does not match the record count {count}")
-    if not 0 <= first <= newest <= _LARGEST_TIMESTAMP and (
-        magic == MAGIC or not all(-1 <= t <= _LARGEST_TIMESTAMP for t in (first, newest))
+    if not 0 <= first <= newest <= LARGEST_TIMESTAMP and (
+        magic == MAGIC or not all(-1 <= t <= LARGEST_TIMESTAMP for t in (first, newest))
     ):
         raise InvalidBatch(f"invalid timestamps: base {first}, maximum {newest}")
     if producer_id < NO_PRODUCER:

@@ -37,7 +37,8 @@ async def forwarding(cluster: ProcessCluster, node: Node) -> ClientConnection:
 async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "cluster") as cluster:
         client = await cluster.client()
-        await client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1}})
+        configs = {"validate.records": "header"}
+        await client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1, "configs": configs}})
         topic_id = (await client._open_cluster().topic("t")).topic_id
         leader = await cluster.leader("t")
         entry, last = cluster.others(leader)

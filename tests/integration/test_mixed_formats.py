@@ -119,7 +119,7 @@ async def test_compaction_works_across_formats(rig: Rig, tmp_path: Path) -> None
 
 
 async def test_a_malformed_batch_is_an_error_that_survives_compaction(rig: Rig) -> None:
-    await rig.create(CONFIGS | {"cleanup.policy": "delete"})
+    await rig.create(CONFIGS | {"cleanup.policy": "delete", "validate.records": "header"})
     await rig.produce(kafka_batch([StoredRecord(0, 1, b"first", b"v")]))
     await rig.produce(MALFORMED)
     await rig.fill()

@@ -14,6 +14,8 @@ from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.header import HEADER_SIZE, iter_headers, pack_header, parse_header
 from flyq.records.message import StoredRecord
+from flyq.records.record_check import RecordCheck
+from flyq.records.validation import check_produced
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 """In the order of Kafka's numbers."""
@@ -77,3 +79,14 @@ async def fetch_batches(connection: ClientConnection, topic_id: int, *formats: i
         data += payload
         if offset == result.high_watermark:
             return data
+
+
+def checked_records(data: Buffer, *, keyed: bool = False, now_ms: int = 1, **options: int) -> bytes:
+    """Validate produced batches as a broker's worker does. Returns the bytes that it would append."""
+    copy = memoryview(bytearray(data))
+    magic = parse_header(copy).magic
+    check = RecordCheck(copy, check_produced(copy, magic=magic), keyed=keyed, now_ms=now_ms, **options)
+    while (result := check.step()) is None:
+        pass
+    assert result[1] == check_produced(result[0], magic=magic)
+    return bytes(result[0])

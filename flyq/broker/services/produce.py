@@ -1,7 +1,7 @@
 """Appends batches to partitions and acknowledges them as `acks` requires (L2, L6).
 
-On the hot path, headers are validated on the event loop and the append happens before the handler returns, which
-preserves a connection's order. Where records must be decoded first, a worker does so, and each request waits for its
+On the hot path, batches are validated on the event loop and the append happens before the handler returns, which
+preserves a connection's order. Batches that take longer are prepared in a worker, and each request then waits for its
 predecessor on the same partition.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from concurrent.futures import Executor
+from functools import partial
 from typing import Any, TypeAlias, cast
 
 from flyq.broker.cluster.producer_owners import check_owner
@@ -31,10 +31,11 @@ from flyq.model.names import INTERNAL_PREFIX
 from flyq.model.request import Reply, ServiceRequest, StageTimer
 from flyq.model.topic_config import TopicConfig
 from flyq.net.eager_future import EagerFuture
+from flyq.records import budget
 from flyq.records.header import MAGIC_KAFKA
-from flyq.records.validation import check_bodies, check_keys, check_produced, lacks_max_timestamp, repair_timestamps
-from flyq.security.validation.isolation import Isolation
-from flyq.security.validation.validators import ValidatorChain, chain_of
+from flyq.records.record_check import InlineCheck, RecordCheck, lacks_max_timestamp
+from flyq.records.validation import check_produced
+from flyq.security.validation.validators import chain_of
 from flyq.storage.producers.sequence_check import ResumingBatches
 
 _API = "produce"
@@ -58,9 +59,9 @@ class ProduceHandler:
         """Errors of single partitions are in the reply; `InvalidRequest` when sizes and payload disagree."""
         message = cast(ProduceRequest, request.message)
         partitions, payload, acks = message.partitions, request.payload, message.acks
-        who = request.peer.principal
+        principal, magic, inline = request.peer.principal, message.format, InlineCheck()
         if len(partitions) == 1 and partitions[0].size == len(payload):
-            first = self._append(partitions[0], payload, acks, who, message.format)
+            first = self._append(partitions[0], payload, acks, principal, magic, inline)
             if acks and request.stages is None and not isinstance(first, asyncio.Future):
                 return Reply(ProduceResponse([self._result(partitions[0], first)]))
             outcomes = [first]
@@ -68,7 +69,8 @@ class ProduceHandler:
             check_sizes(message, payload)
             outcomes, at = [], 0
             for partition in partitions:
-                outcomes.append(self._append(partition, payload[at : at + partition.size], acks, who, message.format))
+                data = payload[at : at + partition.size]
+                outcomes.append(self._append(partition, data, acks, principal, magic, inline))
                 at += partition.size
         pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         measured = self._measured(request, outcomes) if request.stages is not None else None
@@ -81,7 +83,7 @@ class ProduceHandler:
         return self._when_done(partitions, outcomes, pending, message.timeout_ms, measured)
 
     def _measured(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> AckStages | None:
-        """Records that are looked into first are appended later: nothing is told of those."""
+        """Batches that a worker prepares are appended later, so their stages are not measured."""
         message, stages = cast(ProduceRequest, request.message), request.stages
         if stages is None or any(isinstance(outcome, asyncio.Task) for outcome in outcomes):
             return None
@@ -96,9 +98,9 @@ class ProduceHandler:
     # -- one partition ------------------------------------------------------------------------------------
 
     def _append(
-        self, wanted: ProducePartition, data: memoryview, acks: int, who: str, magic: int
+        self, wanted: ProducePartition, data: memoryview, acks: int, principal: str, magic: int, inline: InlineCheck
     ) -> _PendingT | FlyqError:
-        """Append, or say why not: one partition's error does not touch the others. `who`: a principal."""
+        """Append to one partition. Errors are returned, not raised, so that the other partitions proceed."""
         try:
             partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
             if partition.topic.startswith(INTERNAL_PREFIX):
@@ -107,13 +109,14 @@ class ProduceHandler:
             batches = check_produced(data, config.max_message_bytes, magic)
             if wanted.resume:
                 batches = ResumingBatches(batches)
-            check_owner(batches, who, self._context.image())
+            check_owner(batches, principal, self._context.image())
+            prepare = _needs_worker(config, data, batches, inline)
             if (
-                _is_looked_into(config)
+                prepare
                 or (self._turns and partition.id in self._turns)
-                or (magic == MAGIC_KAFKA and (not self._kafka_level.is_active or _needs_repair(batches)))
+                or (magic == MAGIC_KAFKA and not self._kafka_level.is_active)
             ):
-                return self._append_checked(partition, data, batches, acks, wanted.leader_epoch)
+                return self._append_in_turn(partition, data, batches, acks, wanted.leader_epoch, prepare)
             outcome = partition.produce(data, batches, acks, wanted.leader_epoch)
             self._count(partition, len(data), batches)
             return outcome
@@ -146,30 +149,37 @@ class ProduceHandler:
                 cells.expired_records += header.record_count
                 cells.expired_at_ms = now_ms
 
-    def _append_checked(
-        self, partition: ServedPartition, data: memoryview, batches: Batches, acks: int, leader_epoch: int
+    async def _prepare(
+        self, topic: str, config: TopicConfig, data: memoryview, batches: Batches
+    ) -> tuple[memoryview, Batches]:
+        """Validate the records and run the topic's validators, in workers. Returns the bytes and headers to append."""
+        if _checks_records(config, batches):
+            now_ms, limit = self._context.wall_ms(), config.max_message_bytes
+            check = RecordCheck(data, batches, keyed=config.compacts, now_ms=now_ms, max_batch_bytes=limit)
+            data, batches = await check.run(self._workers)
+        chain = chain_of(config.validators)
+        if chain is not None and chain.isolated:
+            # Slow validators get their own threads, so that they cannot starve the shared workers.
+            threads = self._isolation.threads(topic)
+            await asyncio.get_running_loop().run_in_executor(threads, self._isolation.check, topic, chain.rules, data)
+        elif chain is not None:
+            await budget.run(self._workers, partial(chain.check, topic, data, batches))
+        return data, batches
+
+    def _append_in_turn(
+        self,
+        partition: ServedPartition,
+        data: memoryview,
+        batches: Batches,
+        acks: int,
+        leader_epoch: int,
+        prepare: bool,
     ) -> asyncio.Future[Any]:
-        config = partition.config
         loop = asyncio.get_running_loop()
         previous = self._turns.get(partition.id)
         turn = self._turns[partition.id] = loop.create_future()
-        check: Callable[[], None] | None = None
-        chain = chain_of(config.validators)
-        if _is_looked_into(config) or _needs_repair(batches):
-            now_ms = self._context.wall_ms()
-
-            def check() -> None:
-                repair_timestamps(data, batches, now_ms)
-                if config.compacts:
-                    check_keys(data, batches)
-                if chain is not None or config.validate_records == "full":
-                    _check_records(partition.topic, chain, data, batches, self._isolation)
-
-        # what may take a second must not keep the broker's own work waiting
-        workers = self._isolation.threads(partition.topic) if chain is not None and chain.isolated else self._workers
-        return loop.create_task(
-            self._take_turn(partition, data, batches, acks, leader_epoch, check, workers, previous, turn)
-        )
+        config = partition.config if prepare else None
+        return loop.create_task(self._take_turn(partition, data, batches, acks, leader_epoch, config, previous, turn))
 
     async def _take_turn(
         self,
@@ -178,16 +188,18 @@ class ProduceHandler:
         batches: Batches,
         acks: int,
         leader_epoch: int,
-        check: Callable[[], None] | None,
-        workers: Executor,
+        config: TopicConfig | None,
         previous: asyncio.Future[None] | None,
         turn: asyncio.Future[None],
     ) -> Appended:
-        """Check in a worker, wait for the request before, append, let the next one go."""
+        """Prepare the batches if `config` is given, wait for the previous request, append, and release the next."""
         try:
             try:
-                if check is not None:
-                    await asyncio.get_running_loop().run_in_executor(workers, check)
+                if config is not None:
+                    resuming = isinstance(batches, ResumingBatches)
+                    data, batches = await self._prepare(partition.topic, config, data, batches)
+                    if resuming:
+                        batches = ResumingBatches(batches)
                 if batches[0][1].magic == MAGIC_KAFKA:
                     await self._kafka_level.activate()
             except RejectedByValidator as error:
@@ -318,25 +330,17 @@ def _retrieve(future: asyncio.Future[Any]) -> None:
         future.exception()
 
 
-def _is_looked_into(config: TopicConfig) -> bool:
-    """Are batches decoded before they are appended?"""
-    return bool(config.validators) or config.validate_records == "full" or config.compacts
+def _checks_records(config: TopicConfig, batches: Batches) -> bool:
+    if config.validate_records == "full" or config.validators or config.compacts:
+        return True
+    return batches[0][1].magic == MAGIC_KAFKA and any(lacks_max_timestamp(header) for _, header in batches)
 
 
-def _needs_repair(batches: Batches) -> bool:
-    return any(lacks_max_timestamp(header) for _, header in batches)
-
-
-def _check_records(
-    topic: str, chain: ValidatorChain | None, data: memoryview, batches: Batches, isolation: Isolation
-) -> None:
-    """In a worker: decode every record, then ask the topic's validators. Raises the first objection."""
-    # a validator decodes what it looks at; one that looks at nothing must not let an undecodable body through
-    check_bodies(data, batches)
-    if chain is not None and chain.isolated:
-        isolation.check(topic, chain.rules, data)
-    elif chain is not None:
-        chain.check(topic, data, batches)
+def _needs_worker(config: TopicConfig, data: memoryview, batches: Batches, inline: InlineCheck) -> bool:
+    """Return whether the batches need `_prepare`. If not, they have passed every check."""
+    if config.validators:
+        return True
+    return _checks_records(config, batches) and not inline.accepts(data, batches, config.compacts)
 
 
 class AckStages:

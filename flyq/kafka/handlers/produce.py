@@ -1,8 +1,9 @@
-"""Produce and InitProducerId. Batches reach the produce service before the handler returns, and are not decoded."""
+"""Produce and InitProducerId. Batches reach the produce service before the handler returns."""
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from functools import partial
 from typing import cast
 
@@ -14,6 +15,7 @@ from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
 from flyq.model import errors as e
+from flyq.model.limits import MAX_RECORDS_PER_BATCH
 from flyq.model.messages import core as m
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.model.request import Reply
@@ -25,6 +27,8 @@ _BATCH = struct.Struct(">qi31xqhi")
 _RESULT = struct.Struct(">ihq")
 _LOCAL_TIMEOUT_MS = 30_000
 """Kafka applies the request's timeout only to acks=all, so other requests may carry any value."""
+_RECORD_MESSAGES = 10
+"""Record errors that repeat the error message. Clients report the others with the partition's error."""
 _RETRY = Code.NOT_ENOUGH_REPLICAS
 """Every client retries this error, and knows that nothing was written."""
 _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog: Code.KAFKA_STORAGE_ERROR}
@@ -41,6 +45,7 @@ class _Write(msgspec.Struct, gc=False):
     code: int = 0
     message: str | None = None
     offset: int = -1
+    invalid_records: Sequence[int] = ()
 
 
 _Topics = list[tuple[bytes, list[_Write]]]
@@ -115,7 +120,9 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
     for write, result in zip(writes, cast(m.ProduceResponse, reply.message).partitions, strict=True):
         if result.error:
             write.code, write.message = _error_code(write, result), result.message
-            if write.code == Code.TOPIC_AUTHORIZATION_FAILED:
+            if write.code == Code.INVALID_RECORD:
+                write.invalid_records = _invalid_records(result)
+            elif write.code == Code.TOPIC_AUTHORIZATION_FAILED:
                 write.message = ""  # the same response as for a topic that does not exist
             continue
         write.offset = result.base_offset
@@ -129,19 +136,33 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
         for write in partitions:
             if write.code and not acks:
                 raise e.FlyqError(f"a write with acks=0 failed: {write.message or Code(write.code).name}")
-            end = _result_end(call.version, write.message) if write.message else _SUCCESS_END[call.version]
+            end = _SUCCESS_END[call.version]
+            if write.message:
+                end = _result_end(call.version, write.message, write.invalid_records)
             parts += _RESULT.pack(write.partition, write.code, write.offset), end
         parts.append(tags)
     parts += INT32.pack(call.throttle_ms()), tags
     return [b"".join(parts)] if acks else None
 
 
-def _result_end(version: int, message: str | None) -> bytes:
+def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
+    """Return the positions of the records that caused an error (KIP-467). A plugin may have set the details."""
+    details = result.details or {}
+    named = details.get("records") if result.error == e.KeyRequired.code else [details.get("record")]
+    return [number for number in named or () if type(number) is int and 0 <= number < MAX_RECORDS_PER_BATCH]
+
+
+def _result_end(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
     """Encode the log append time and log start offset (both -1), the record errors and the error message."""
     if version < 8:
         return b"\xff" * (8 if version < 5 else 16)
     flexible = version >= 9
-    return b"\xff" * 16 + pack_length(0, flexible) + pack_string(message, flexible) + b"\0" * flexible
+    tags = b"\0" * flexible
+    text, null = pack_string(message, flexible) + tags, pack_string(None, flexible) + tags
+    parts = [b"\xff" * 16, pack_length(len(invalid_records), flexible)]
+    for position, number in enumerate(invalid_records):
+        parts += INT32.pack(number), text if position < _RECORD_MESSAGES else null
+    return b"".join(parts) + text
 
 
 _SUCCESS_END = [_result_end(version, None) for version in range(12)]

@@ -12,9 +12,10 @@ from flyq.records.conversion import convert
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, check_batch, parse_header
 from flyq.records.reader import decode_columns, decode_records, read_records
 from flyq.records.rewrite import thin_batch
-from flyq.records.validation import check_produced, repair_timestamps
+from flyq.records.validation import check_produced
 from tests.fuzz.target import Target, exact
 from tests.fuzz.targets.records import batches, seal_batches
+from tests.support.kafka_batches import checked_records
 
 if accelerator.ENABLED:
     from flyq.records import _transcode
@@ -46,8 +47,7 @@ def _converted(data: bytes) -> None:
 def _produced(data: bytes) -> None:
     found = check_produced(data, magic=MAGIC_KAFKA)[:1]
     if _is_small(data):
-        batch = memoryview(bytearray(data))
-        repair_timestamps(batch, found, 1)
+        batch = checked_records(data[: found[0][1].size])
         header = check_batch(batch, 0, len(batch))
         assert header.max_timestamp >= 0
         thin = thin_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))

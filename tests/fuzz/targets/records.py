@@ -13,8 +13,9 @@ from flyq.records.compression import compress, decompress, is_known, plain_size
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
 from flyq.records.reader import decode_columns, decode_records, first_timestamp
 from flyq.records.rewrite import thin_batch
-from flyq.records.validation import check_bodies, check_keys, check_produced
+from flyq.records.validation import check_produced
 from tests.fuzz.target import CBOR, Target
+from tests.support.kafka_batches import checked_records
 
 
 def _of_a_client(keys: list[Any]) -> list[bytes]:
@@ -53,8 +54,8 @@ def _produced(data: bytes) -> None:
     found = check_produced(data)
     assert sum(header.size for _, header in found) == len(data)
     if all(plain_size(h.codec, data[at + HEADER_SIZE : at + h.size]) < 1 << 20 for at, h in found):
-        check_bodies(data, found)
-        check_keys(data, found)
+        checked_records(data)
+        checked_records(data, keyed=True)
 
 
 def _headers(data: bytes) -> None:

@@ -15,7 +15,7 @@ from flyq.records.compression import CODEC_NAMES, codec_number
 from flyq.records.header import check_batch, parse_header
 from flyq.records.message import Message, StoredRecord
 from flyq.records.reader import decode_records, read_records, serialize_body, serialize_with_len
-from flyq.records.validation import check_bodies, check_produced
+from tests.support.kafka_batches import checked_records
 
 names = st.text(st.characters(codec="utf-8"), max_size=8)
 headers = st.none() | st.lists(st.tuples(names, st.none() | st.binary(max_size=8)), max_size=3).map(tuple)
@@ -33,8 +33,7 @@ messages = st.builds(
 def test_what_goes_in_comes_out(batch: list[Message], codec: str) -> None:
     now = 1_700_000_000_000
     data = build_batch(batch, now_ms=now, codec=codec_number(codec))
-    found = check_produced(data)
-    check_bodies(data, found)
+    assert checked_records(data) == data
     assert list(read_records(data)) == [
         StoredRecord(i, now if m.timestamp is None else m.timestamp, m.key, m.value, m.headers or ())
         for i, m in enumerate(batch)

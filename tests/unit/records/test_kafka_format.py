@@ -23,9 +23,9 @@ from flyq.records.header import CONTROL, HEADER_SIZE, HOLE, TRANSACTIONAL, check
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, first_timestamp, read_records
 from flyq.records.rewrite import emptied_batch, thin_batch
-from flyq.records.validation import check_produced, repair_timestamps
+from flyq.records.validation import check_produced
 from tests.fuzz.targets.kafka_records import BODIES, transcoded
-from tests.support.kafka_batches import CODECS, changed, kafka_batch, kafka_records, sample
+from tests.support.kafka_batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
     from kafka.record import MemoryRecords
@@ -184,11 +184,8 @@ def test_invalid_batches_are_refused(fields: dict[str, int], error: type[Excepti
 @pytest.mark.parametrize(("times", "expected"), [((5, 9, 7), 9), ((-1, 3), 3), ((-1, -1), 777)])
 def test_a_missing_max_timestamp_is_repaired(times: tuple[int, ...], expected: int) -> None:
     records = [StoredRecord(n, time, b"k", bytes(200)) for n, time in enumerate(times)]
-    data = memoryview(bytearray(kafka_batch(records, "snappy", max_timestamp=-1)))
-    batches = check_produced(data, magic=2)
-    repair_timestamps(data, batches, 777)
-    assert batches == check_produced(data, magic=2)
-    assert batches[0][1].max_timestamp == parse_header(thinned(bytes(data), [1])).max_timestamp == expected
+    data = checked_records(kafka_batch(records, "snappy", max_timestamp=-1), now_ms=777)
+    assert parse_header(data).max_timestamp == parse_header(thinned(bytes(data), [1])).max_timestamp == expected
     assert first_timestamp(data, 1) == (expected, 2)
     assert kafka_records(data) == records
 

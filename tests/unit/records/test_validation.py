@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from flyq.model.errors import CorruptBatch, DeserializeError, InvalidBatch, RecordTooLarge, UnsupportedCodec
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import HEADER, computed_crc
-from flyq.records.validation import check_bodies, check_produced
+from flyq.records.validation import check_produced
+from tests.support.kafka_batches import checked_records
 
 
 def batch(count: int = 3, codec: int = 0) -> bytearray:
@@ -31,7 +32,7 @@ def test_several_batches_are_found_with_their_places() -> None:
     found = check_produced(data)
     assert [header.record_count for _, header in found] == [3, 1, 7]
     assert [at for at, _ in found] == [0, len(batch(3)), len(batch(3)) + len(batch(1, codec=2))]
-    check_bodies(data, found)
+    checked_records(data)
 
 
 @pytest.mark.parametrize(
@@ -102,9 +103,9 @@ def test_bodies_are_only_decoded_when_asked() -> None:
     body = b"\xff" * 20
     bad = bytearray(HEADER.pack(0, 49 + len(body), 0, 3, 0, 0, 2, 0, 0, -1, -1, -1, 3) + body)
     bad[17:21] = computed_crc(bad, 0, len(bad)).to_bytes(4, "big")
-    found = check_produced(bad)
+    check_produced(bad)
     with pytest.raises(CorruptBatch, match="offsets 0 to 2 cannot be decoded"):
-        check_bodies(bad, found)
+        checked_records(bad)
 
 
 @given(st.binary(max_size=400))

@@ -17,6 +17,7 @@ from flyq.protocol import apis
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
+from flyq.records.record_check import INLINE_BYTES
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import RULES
 
@@ -138,9 +139,9 @@ async def test_sizes_must_add_up(partition: Any, handler: Any, make_request: Any
     assert handler(make_request(apis.PRODUCE, m.ProduceRequest([]), b"")).message.partitions == []
 
 
-async def test_checks_in_a_worker_keep_the_order(make_partition: Any, produce: Any) -> None:
-    partition = make_partition(validate_records="full")
-    batches = [batch(*[b"%d" % n] * (3000 if n % 3 == 0 else 1)) for n in range(30)]
+async def test_checks_in_a_worker_keep_the_order(partition: Any, produce: Any) -> None:
+    values = [b"%d" % n * (1 if n % 3 else INLINE_BYTES) for n in range(30)]
+    batches = [build_batch([Message(value)], now_ms=1, codec=2) for value in values]
     replies = [produce(data) for data in batches]
     assert partition.produced == []
     assert [(await reply).message.partitions[0].base_offset for reply in replies] == list(range(30))

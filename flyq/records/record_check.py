@@ -1,0 +1,205 @@
+"""Validates the records of produced batches, whose headers `validation` has checked.
+
+A malformed batch is refused. As in Kafka, a wrong maximum timestamp and wrong offset deltas are corrected instead,
+because some clients send them. Duplicates are recognized by their sequence numbers, which a correction keeps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import Executor
+from typing import TypeAlias
+
+from flyq.host import accelerator
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired, RecordTooLarge
+from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
+from flyq.records import bounded, budget, compression, kafka_body
+from flyq.records.body import decode_body
+from flyq.records.builder import LARGEST_TIMESTAMP
+from flyq.records.header import HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
+from flyq.records.kafka_body import Scan
+
+if accelerator.ENABLED:
+    from flyq.records import _transcode
+
+Batches: TypeAlias = list[tuple[int, BatchHeader]]
+
+INLINE_BYTES = (256 if accelerator.ENABLED else 16) * KIB
+"""Plain bytes that one request may decompress, or scan in Python, on the event loop: a few milliseconds at most."""
+MAX_NAMED_RECORDS = 10_000
+"""Records that one error names; librdkafka's batches have at most this many by default."""
+
+_MIN_COST = 2 * KIB  # each decompression has a fixed cost
+_USUAL_RATIO = 4
+_LZ4 = compression.codec_number("lz4")
+_LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
+
+
+class InlineCheck:
+    """Accepts the batches of one request on the event loop, as long as that is cheaper than using a worker."""
+
+    __slots__ = ("_left",)
+
+    def __init__(self) -> None:
+        self._left = INLINE_BYTES
+
+    def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
+        """Return whether all records are valid, after correcting maximum timestamps in `data` and `batches`.
+
+        If not, `RecordCheck` decides.
+        """
+        for number, (at, header) in enumerate(batches):
+            end = at + header.batch_length + PREFIX_SIZE
+            if accelerator.ENABLED and not header.attributes:  # takes about as long as the checksum did
+                delta = _transcode.scan(data[at + HEADER_SIZE : end], header.magic, header.record_count, keyed)
+            else:
+                delta = self._scan(data[at:end], header, keyed)
+            if delta is None or not 0 <= (largest := header.base_timestamp + delta) <= LARGEST_TIMESTAMP:
+                return False
+            if largest != header.max_timestamp:
+                batches[number] = at, _set_max_timestamp(data[at:end], header, largest)
+        return True
+
+    def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
+        codec, limit = header.codec, self._left
+        if len(batch) * (_USUAL_RATIO if codec else 1) > limit or _has_linked_blocks(batch, header):
+            return None
+        self._left = 0  # a failed attempt may have used it all
+        try:
+            body = bounded.small_body(batch, header, limit)
+            if body is None:
+                return None
+            self._left = limit - max(len(body), _MIN_COST if codec else 0)
+            if accelerator.ENABLED:
+                return _transcode.scan(body, header.magic, header.record_count, keyed)
+            found = python_scan(body, header.magic, header.record_count, keyed)
+        except FlyqError:
+            return None
+        return found.largest_timestamp_delta if found.sequential and not found.keyless else None
+
+
+class RecordCheck:
+    """Validates and corrects the records of one partition's batches, of any size.
+
+    Args:
+        data: The batches, whose maximum timestamps may be corrected in place.
+        batches: The result of `check_produced`.
+        keyed: Whether every record needs a key (S8).
+        now_ms: The maximum timestamp of a batch without timestamps, which retention would otherwise delete at once.
+        max_batch_bytes: The size limit of a rewritten batch.
+    """
+
+    def __init__(
+        self, data: memoryview, batches: Batches, *, keyed: bool, now_ms: int, max_batch_bytes: int = MAX_BATCH_BYTES
+    ) -> None:
+        self._data, self._batches = data, batches
+        self._keyed, self._now_ms, self._max_batch_bytes = keyed, now_ms, max_batch_bytes
+        self._parts: list[memoryview | bytearray] = []
+
+    async def run(self, executor: Executor | None) -> tuple[memoryview, Batches]:
+        """Run every `step` in `executor`, within the decompression budget."""
+        while (checked := await budget.run(executor, self.step)) is None:
+            pass
+        return checked
+
+    def step(self) -> tuple[memoryview, Batches] | None:
+        """Check the next batches. Stopping after a large one lets other requests have the worker and the budget.
+
+        Returns:
+            The bytes and headers to append, or None if batches remain.
+
+        Raises:
+            CorruptBatch: A body is malformed.
+            InvalidBatch: A timestamp is too large.
+            KeyRequired: `details["records"]` has the positions of the records without a key in their batch.
+            RecordTooLarge: A rewritten batch exceeds the limit.
+        """
+        parts, left = self._parts, SMALL_BODY_BYTES
+        while len(parts) < len(self._batches):
+            if left <= 0:
+                return None
+            at, header = self._batches[len(parts)]
+            batch = self._data[at : at + header.size]
+            try:
+                with bounded.open_body(batch, header) as body:
+                    left -= max(len(body), _MIN_COST)
+                    parts.append(self._checked(batch, header, body))
+            except CorruptBatch as error:
+                budget.release_frames(error)
+                raise CorruptBatch(
+                    f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}",
+                    {"offset": header.base_offset, "last_offset": header.last_offset},
+                ) from None
+        checked, at = [], 0
+        for part in parts:
+            checked.append((at, parse_header(part)))
+            at += len(part)
+        in_place = all(isinstance(part, memoryview) for part in parts)
+        return self._data if in_place else memoryview(bytearray().join(parts)), checked
+
+    def _checked(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
+        """Return `batch`, or a rewritten copy."""
+        if _has_linked_blocks(batch, header):
+            raise CorruptBatch("Kafka's Java client cannot read lz4 frames with linked blocks")
+        magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
+        delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
+        found = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
+        if found.keyless:
+            raise _key_required(found.keyless, header)
+        largest = header.base_timestamp + found.largest_timestamp_delta
+        if largest > LARGEST_TIMESTAMP:
+            raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
+        if largest < 0:
+            largest = self._now_ms
+        if found.sequential:
+            if largest != header.max_timestamp:
+                _set_max_timestamp(batch, header, largest)
+            return batch
+        pieces = kafka_body.renumber_records(body, count)
+        rewritten = bounded.build_batch(header._replace(max_timestamp=largest), pieces, header.codec, limit)
+        if rewritten is None:
+            raise RecordTooLarge(
+                f"with corrected offset deltas, a batch exceeds the topic's max.message.bytes={limit}", {"limit": limit}
+            )
+        return rewritten
+
+
+def lacks_max_timestamp(header: BatchHeader) -> bool:
+    """Return whether the header alone shows that the maximum timestamp is wrong."""
+    return header.max_timestamp < max(header.base_timestamp, 0)
+
+
+def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
+    """Check the structure of a produced, plain body. Raises `CorruptBatch`."""
+    if magic != MAGIC:
+        return kafka_body.scan_body(body, count, keyed)
+    columns = decode_body(body, count)
+    if columns.offsets is not None and (columns.offsets[0], columns.offsets[-1]) != (0, count - 1):
+        raise CorruptBatch(f"the offset deltas are not 0 to {count - 1}")
+    keyless: Sequence[int] = ()
+    if keyed and columns.keys is None:
+        keyless = range(count)
+    elif keyed and columns.keys is not None and None in columns.keys:
+        keyless = [number for number, key in enumerate(columns.keys) if key is None]
+    return Scan(max(columns.timestamps or (0,)), keyless)
+
+
+def _has_linked_blocks(batch: memoryview, header: BatchHeader) -> bool:
+    if header.magic == MAGIC or header.codec != _LZ4 or len(batch) <= _LZ4_FLAGS_AT:
+        return False
+    return not batch[_LZ4_FLAGS_AT] & _LZ4_INDEPENDENT_BLOCKS
+
+
+def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -> BatchHeader:
+    seal(batch, header._replace(max_timestamp=timestamp), header.codec)
+    return parse_header(batch)
+
+
+def _key_required(keyless: Sequence[int], header: BatchHeader) -> KeyRequired:
+    others = f", nor do {len(keyless) - 1} more" if len(keyless) > 1 else ""
+    # A small compressed batch must not cause a large response.
+    named = list(keyless[: min(MAX_NAMED_RECORDS, header.size // 8)])
+    return KeyRequired(
+        f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": named}
+    )
