@@ -15,6 +15,7 @@ from flyq.kafka.handlers import (
     list_offsets,
     metadata,
     produce,
+    quotas,
     reassignments,
     sasl,
     topics,
@@ -38,6 +39,7 @@ _FAMILIES: tuple[tuple[Api, ...], ...] = (
     cluster.APIS,
     acls.APIS,
     users.APIS,
+    quotas.APIS,
 )
 
 

@@ -18,6 +18,10 @@ DISK_STATE_LEVEL = 6
 """Brokers that report a full or stalled disk."""
 DATA_LOSS_LEVEL = 6
 """Acknowledging a data loss, and rewinding committed offsets after one."""
+CLIENT_QUOTAS_LEVEL = 6
+"""Quotas for client ids and for `default`."""
+SCRAM_SHA_512_LEVEL = 6
+"""SCRAM-SHA-512 credentials."""
 
 HIGHEST_LEVEL = 6
 """The highest level that this version supports."""

@@ -121,8 +121,7 @@ class Acl(msgspec.Struct, frozen=True, order=True):
 
 
 class Quota(msgspec.Struct, frozen=True):
-    """`subject`: a principal, `User:*` (each user by itself), or `address:` and an address, a network or `*`. `limits`
-    by name, see `QUOTA_LIMITS`."""
+    """See `flyq.model.quota_subjects` for `subject`, and `QUOTA_LIMITS` for the names of `limits`."""
 
     subject: str
     limits: Mapping[str, int]

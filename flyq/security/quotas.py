@@ -1,24 +1,25 @@
 """Track per-user and per-address quotas on this broker. Times are arguments.
 
 Exceeding a byte or request rate delays later requests. Exceeding a count (partitions, producer ids, groups,
-connections) is an error. A user's quota overrides `User:*`, and the most specific network applies. Each user and each
-address is metered separately, and a request counts against both.
+connections) is an error. A user's quota overrides `User:*`, and the most specific network applies. Each rate comes
+from the most specific subject that sets it, in Kafka's order. A request also counts against its address.
 """
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache, partial
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from flyq.model.errors import QuotaExceeded
+from flyq.model.quota_subjects import ADDRESS, DEFAULT, EVERY_CLIENT, escape_client_id, join_subject
 from flyq.model.request import Peer
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
 from flyq.model.token_bucket import TokenBucket
 from flyq.security.authn.attempts import source_network
 
-ADDRESS = "address:"
 MAX_ACCOUNTS = 20_000
 """Users and addresses that are remembered, some 500 bytes each. Who was quiet for longest is forgotten first."""
 HOUR = 3600.0
@@ -28,6 +29,14 @@ GROUP_SECONDS = 60.0
 REQUESTS, BYTES_IN, BYTES_OUT = "requests_per_second", "bytes_in_per_second", "bytes_out_per_second"
 RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
 HOURLY = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
+
+
+class _Share(NamedTuple):
+    """Limits that all clients with the same `who` and `rate` draw on. `rate` is empty unless it is the only limit."""
+
+    who: str
+    rate: str
+    limits: Mapping[str, int]
 
 
 class Account:
@@ -46,12 +55,12 @@ class Account:
 class ClientQuota:
     """One connection, or one HTTP request, and the accounts that it draws on."""
 
-    __slots__ = ("_accounts", "_peer", "_principal", "_quotas", "_version")
+    __slots__ = ("_accounts", "_client_id", "_peer", "_principal", "_quotas", "_version")
 
     def __init__(self, quotas: Quotas, peer: Peer) -> None:
         self._quotas = quotas
         self._peer = peer
-        self._principal = ""
+        self._principal = self._client_id = ""
         self._version = -1
         self._accounts: tuple[Account, ...] = ()
 
@@ -78,9 +87,10 @@ class ClientQuota:
 
     def _now(self, now: float) -> tuple[Account, ...]:
         """A login, or another quota, makes other accounts count."""
-        if self._version != self._quotas.version or self._principal != self._peer.principal:
-            self._version, self._principal = self._quotas.version, self._peer.principal
-            self._accounts = self._quotas.accounts(self._peer, now)
+        peer, version = self._peer, self._quotas.version
+        if self._version != version or self._principal != peer.principal or self._client_id != peer.client_id:
+            self._version, self._principal, self._client_id = version, peer.principal, peer.client_id
+            self._accounts = self._quotas.accounts(peer, now)
         return self._accounts
 
 
@@ -92,13 +102,15 @@ class Quotas:
         self.version = 0
         self._quotas: Mapping[str, Quota] = MappingProxyType({})
         self._networks: list[tuple[Any, Quota]] = []
-        self._accounts: dict[str, Account] = {}
+        self._accounts: dict[tuple[str, str], Account] = {}
+        self._shares: Callable[[str, str], list[_Share]] = partial(_shares, self._quotas)
 
     def use(self, quotas: Mapping[str, Quota]) -> None:
         """These are in effect from now on. Accounts whose limits stay as they are stay as they are."""
         if quotas == self._quotas:
             return
         self._quotas = quotas
+        self._shares = lru_cache(MAX_ACCOUNTS)(partial(_shares, quotas))
         self.version += 1
         networks = [
             (ipaddress.ip_network(subject.removeprefix(ADDRESS)), quota)
@@ -117,13 +129,11 @@ class Quotas:
         return ClientQuota(self, peer)
 
     def accounts(self, peer: Peer, now: float) -> tuple[Account, ...]:
-        """None, one or two."""
-        place = source_network(peer.remote)
-        found = (
-            self._account(peer.principal, self._of_principal(peer.principal), now),
-            self._account(f"{ADDRESS}{place}", self._of_address(peer.remote), now),
-        )
-        return tuple(account for account in found if account is not None)
+        """The accounts of the peer's principal, client id and address."""
+        shares = self._shares(peer.principal, peer.client_id)
+        if quota := self._of_address(peer.remote):
+            shares = [*shares, _Share(f"{ADDRESS}{source_network(peer.remote)}", "", quota.limits)]
+        return tuple(self._account(share, now) for share in shares)
 
     # -- what is counted by number ------------------------------------------------------------------------
 
@@ -170,10 +180,6 @@ class Quotas:
 
     # -- whose quota --------------------------------------------------------------------------------------
 
-    def _of_principal(self, principal: str) -> Quota | None:
-        own = self._quotas.get(principal)
-        return self._quotas.get(EVERY_USER) if own is None and principal.startswith(USER_PREFIX) else own
-
     def _of_address(self, remote: str) -> Quota | None:
         if self._networks:
             try:
@@ -185,16 +191,41 @@ class Quotas:
                     return quota
         return self._quotas.get(f"{ADDRESS}*")
 
-    def _account(self, who: str, quota: Quota | None, now: float) -> Account | None:
-        if quota is None:
-            return None
-        account = self._accounts.pop(who, None)
-        if account is None or account.limits != quota.limits:
-            account = Account(who, quota.limits, now)
-        self._accounts[who] = account
+    def _account(self, share: _Share, now: float) -> Account:
+        key = share.who, share.rate
+        account = self._accounts.pop(key, None)
+        if account is None or account.limits != share.limits:
+            account = Account(share.who, share.limits, now)
+        self._accounts[key] = account
         if len(self._accounts) > MAX_ACCOUNTS:
             del self._accounts[next(iter(self._accounts))]
         return account
+
+
+def _shares(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list[_Share]:
+    """A default subject gives each principal, or each client id, its own share."""
+    client = escape_client_id(client_id)
+    both, client_only = join_subject(principal, client), join_subject(None, client)
+    own = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)
+    candidates = (
+        (both, quotas.get(both)),
+        (both, quotas.get(join_subject(principal, EVERY_CLIENT))),
+        (principal, own if principal in quotas else None),
+        (both, quotas.get(join_subject(DEFAULT, client))),
+        (both, quotas.get(join_subject(DEFAULT, EVERY_CLIENT))),
+        (principal, own),
+        (principal, quotas.get(DEFAULT)),
+        (client_only, quotas.get(client_only)),
+        (client_only, quotas.get(join_subject(None, EVERY_CLIENT))),
+    )
+    counts = {name: limit for name, limit in own.limits.items() if name not in RATES} if own else {}
+    shares = [_Share(principal, "", counts)] if counts else []
+    for rate in RATES:
+        for who, quota in candidates:
+            if quota is not None and rate in quota.limits:
+                shares.append(_Share(who, rate, {rate: quota.limits[rate]}))
+                break
+    return shares
 
 
 def _exceeded(account: Account, limit: str, what: str) -> QuotaExceeded:

@@ -366,6 +366,15 @@ _DECLARED = (
         lambda d: partitions.ElectLeadersHandler(d.new_controller()),
         acl.on_cluster(Operation.ALTER), quotas.RATES, audit.PARTITIONS,
     ),
+    ServiceOperation(
+        "describe_client_quotas", ka.DescribeClientQuotasRequest, s.DescribeQuotasResponse,
+        lambda d: d.security.describe_quotas,
+        acl.on_cluster(Operation.DESCRIBE_CONFIGS), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_client_quota", ka.AlterClientQuotaRequest, s.AlterQuotaResponse, lambda d: d.security.alter_quota,
+        acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.QUOTA,
+    ),
     # Access control
     ServiceOperation(
         "describe_users", s.DescribeUsersRequest, s.DescribeUsersResponse, lambda d: d.security.describe_users,

@@ -23,7 +23,7 @@ NOUNS = {
     "certificates": ("flyq.cli.admin.certificates:certificates", "Issue and renew TLS certificates."),
     "tokens": ("flyq.cli.admin.tokens:tokens", "Manage API tokens."),
     "acls": ("flyq.cli.admin.acls:acls", "Manage access control lists (ACLs)."),
-    "quotas": ("flyq.cli.admin.quotas:quotas", "Manage quotas for users and addresses."),
+    "quotas": ("flyq.cli.admin.quotas:quotas", "Manage quotas for users, client ids and addresses."),
     "raft": ("flyq.cli.admin.raft:raft", "Inspect the metadata quorum and move its leader."),
 }
 

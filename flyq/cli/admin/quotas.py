@@ -1,4 +1,4 @@
-"""`flyq admin quotas`: limits per user or address."""
+"""`flyq admin quotas`: limits per user, client id or address."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ subject_argument = click.argument("subject", metavar="SUBJECT")
 
 @click.group(epilog=EXIT_CODES)
 def quotas() -> None:
-    """Manage quotas for users and addresses.
+    """Manage quotas for users, client ids and addresses.
 
     SUBJECT is User:NAME, User:* (default per user), anonymous, address:ADDRESS, address:NETWORK or address:*
-    (default per address).
+    (default per address). Rates can also be set for default (each user, and anonymous), client:ID, client:*
+    (default per client id), and pairs such as User:NAME/client:ID.
     """
 
 

@@ -1094,7 +1094,9 @@ class Admin:
         """Change the quotas of a subject.
 
         Args:
-            subject: A principal, `User:*` (each user separately) or a network such as `address:10.0.0.0/8`.
+            subject: A principal, `User:*` (each user separately) or a network such as `address:10.0.0.0/8`. Rates
+                can also be set for `default` (each principal, including `anonymous`), `client:ID`, `client:*`, and
+                pairs such as `User:ann/client:ID`.
             set: Limits to set, by name.
             remove: Names of limits to remove.
             validate_only: Validate the request without applying it.

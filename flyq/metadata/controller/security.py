@@ -32,6 +32,7 @@ from flyq.metadata.image.records import SecurityChanged
 from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
 from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
+from flyq.model.quota_subjects import split_subject
 from flyq.model.security import (
     ANONYMOUS,
     EVERY_USER,
@@ -98,7 +99,7 @@ def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decisi
         users=_without(view.users, name),
         tokens={token_id: token for token_id, token in view.tokens.items() if token.principal != principal},
         acls=tuple(acl for acl in view.acls if acl.principal != principal),
-        quotas=_without(view.quotas, principal),
+        quotas={subject: quota for subject, quota in view.quotas.items() if split_subject(subject)[0] != principal},
     )
 
 

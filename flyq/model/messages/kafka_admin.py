@@ -7,6 +7,7 @@ from msgspec import field
 from flyq.model.messages.cluster import ElectLeadersRequest
 from flyq.model.messages.core import ConfigValue, Message, NewTopic, Result, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest
+from flyq.model.messages.security import AlterQuotaRequest, DescribeQuotasRequest
 from flyq.model.security import ResourceKind
 
 
@@ -56,3 +57,11 @@ class AlterGroupConfigsRequest(AlterGroupRequest):
 
 class KafkaElectLeadersRequest(ElectLeadersRequest):
     """Needs `alter` instead of `cluster_action`."""
+
+
+class DescribeClientQuotasRequest(DescribeQuotasRequest):
+    """Needs `describe_configs` instead of `describe`."""
+
+
+class AlterClientQuotaRequest(AlterQuotaRequest):
+    """Needs `alter_configs` instead of `alter`."""

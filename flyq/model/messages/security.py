@@ -226,7 +226,7 @@ class DescribeQuotasRequest(Message):
 
 
 class QuotaInfo(Message):
-    """`subject`: a principal, `User:*`, or `address:` and an address, network or `*`."""
+    """`subject` is as in `Admin.alter_quota`."""
 
     subject: str
     limits: dict[str, int] = field(default_factory=dict)

@@ -28,6 +28,7 @@ from flyq.kafka.tables import (
     list_offsets,
     metadata,
     produce,
+    quotas,
     reassignments,
     topics,
     users,
@@ -105,6 +106,7 @@ def admin_rows(name: str) -> list[Row]:
     move = reassignments.ReassignableTopic(name, [reassignments.ReassignablePartition()])
     records = topics.DeleteRecordsTopic(name, [topics.DeleteRecordsPartition()])
     password = users.Upsertion(name, 1, 4096, bytes(16), bytes(32))
+    quota = quotas.EntityChanges([quotas.EntityPart("user", name)], [quotas.QuotaChange("producer_byte_rate", 1e6)])
     return [
         *config_rows(TOPIC, name, "topic", "retention.ms"),
         *config_rows(GROUP, name, "group", "consumer.session.timeout.ms"),
@@ -119,6 +121,8 @@ def admin_rows(name: str) -> list[Row]:
         Row(acls.DeleteAclsRequest([acls.AclFilter(principal_filter="User:x")]), "alter cluster", True),
         Row(users.AlterCredentialsRequest(upsertions=[password]), "alter user", True),
         Row(users.AlterCredentialsRequest([users.Deletion(name, 1)]), "alter user", True),
+        Row(quotas.DescribeClientQuotasRequest(), "describe_configs cluster"),
+        Row(quotas.AlterClientQuotasRequest([quota]), "alter_configs cluster", True),
         Row(topics.CreatePartitionsRequest([topics.NewPartitions(name, 2)]), "alter topic", True),
         Row(topics.DeleteRecordsRequest([records]), "delete topic", True),
         Row(topics.DeleteTopicsRequest([topics.TopicToDelete(name)], [name]), "delete topic", True),

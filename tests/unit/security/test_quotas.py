@@ -142,3 +142,32 @@ def test_accounts_have_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     for last in range(10):
         found.payer(Peer(remote=f"10.0.0.{last}:1")).received(1, 0.0)
     assert len(found._accounts) == 3
+
+
+def test_each_rate_comes_from_the_most_specific_subject() -> None:
+    order = ["User:a/client:x", "User:a/client:*", "User:a", "default/client:x", "default/client:*", "User:*"]
+    order += ["default", "client:x", "client:*"]
+    for first in range(len(order)):
+        limits = {subject: {"bytes_in_per_second": 1 + n} for n, subject in enumerate(order) if n >= first}
+        quotas, _ = made(limits | {"client:*": limits["client:*"] | {"bytes_out_per_second": 10}})
+        payer = quotas.payer(Peer(principal="User:a", client_id="x"))
+        payer.sent(30, 0.0)
+        assert payer.wait(0.0) == 2
+        payer.received(10 * (1 + first), 0.0)
+        assert payer.wait(0.0) == 9, order[first]
+
+
+@pytest.mark.parametrize(
+    ("subject", "shared"),
+    [("default", [1, 0]), ("client:*", [0, 1]), ("client:x\\x20y", [0, 1]), ("default/client:*", [0, 0])],
+)
+def test_which_clients_share_a_rate(subject: str, shared: list[int]) -> None:
+    quotas, _ = made({subject: {"bytes_in_per_second": 10}})
+    peer = Peer()
+    payer = quotas.payer(peer)
+    assert payer.wait(0.0) == 0
+    peer.client_id = "x y"  # known only after the first request
+    payer.received(20, 0.0)
+    assert payer.wait(0.0) == 1
+    others = Peer(client_id="z"), Peer(principal="User:b", client_id="x y")
+    assert [quotas.payer(other).wait(0.0) for other in others] == shared

@@ -6,7 +6,6 @@ Changes are validated here and decided when the metadata command is applied.
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import secrets
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -32,10 +31,11 @@ from flyq.metadata.commands.security_commands import (
 )
 from flyq.metadata.controller.security import super_users
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
-from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import CLIENT_QUOTAS_LEVEL, KAFKA_LEVEL, SECURITY_LEVEL
 from flyq.model.messages import security as s
 from flyq.model.messages.core import error_fields
 from flyq.model.nearest import did_you_mean
+from flyq.model.quota_subjects import canonical_subject, is_client_subject
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import (
     ANONYMOUS,
@@ -53,6 +53,7 @@ from flyq.model.security import (
 )
 from flyq.security.authz.authorizer import decide
 from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
+from flyq.security.quotas import RATES
 
 PAGE = 1_000
 """Users, tokens, rules or quotas of one answer: a kilobyte each at most."""
@@ -60,7 +61,6 @@ PAGE = 1_000
 Sees: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
 """May who asks know of it?"""
 T = TypeVar("T")
-ADDRESS = "address:"
 
 
 class SecurityHandlers:
@@ -298,8 +298,13 @@ class SecurityController:
         for name, least in LEAST_QUOTAS.items():
             if change.set_limits.get(name, least) < least:
                 raise InvalidRequest(f"{name} must be at least {least}; to block a user, add a deny ACL")
-        command = AlterQuota(quota_subject(change.subject), change.set_limits, change.remove_limits)
-        limits: dict[str, int] = (await self._propose(command, deadline, change.validate_only))["limits"]
+        subject, level = canonical_subject(change.subject), SECURITY_LEVEL
+        if change.set_limits and is_client_subject(subject):
+            if others := sorted(change.set_limits.keys() - RATES):
+                raise InvalidRequest(f"{others[0]} needs a user or address; {subject} can only have {', '.join(RATES)}")
+            level = CLIENT_QUOTAS_LEVEL  # older brokers would store the quota without enforcing it
+        command = AlterQuota(subject, change.set_limits, change.remove_limits)
+        limits: dict[str, int] = (await self._propose(command, deadline, change.validate_only, level))["limits"]
         return limits
 
     async def _propose(
@@ -315,20 +320,6 @@ class SecurityController:
         if first is not None:
             await self._proposer.propose(first, deadline=deadline)
         return await self._proposer.propose(command, deadline=deadline)
-
-
-def quota_subject(text: str) -> str:
-    """The one way to write a subject. Raises `InvalidName`, `InvalidRequest`."""
-    if not text.startswith(ADDRESS):
-        return check_principal(text, every=True)
-    address = text.removeprefix(ADDRESS)
-    if address == "*":
-        return text
-    try:
-        network = ipaddress.ip_network(address)
-    except ValueError as error:
-        raise InvalidRequest(f"{address[:100]!r} is not an IP address or network: {error}"[:300]) from None
-    return f"{ADDRESS}{network.network_address if network.num_addresses == 1 else network}"
 
 
 def _scram(scram: s.Scram | None) -> Scram | None:
