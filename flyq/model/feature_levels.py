@@ -22,6 +22,10 @@ CLIENT_QUOTAS_LEVEL = 6
 """Quotas for client ids and for `default`."""
 SCRAM_SHA_512_LEVEL = 6
 """SCRAM-SHA-512 credentials."""
+UNDERSCORE_TOPICS_LEVEL = 6
+"""Topics whose names start with two underscores."""
+RECORD_SETTINGS_LEVEL = 6
+"""The topic settings for compression and timestamps."""
 
 HIGHEST_LEVEL = 6
 """The highest level that this version supports."""

@@ -9,7 +9,8 @@ from flyq.model.limits import MAX_TOPIC_NAME
 
 _TOPIC = re.compile(r"[A-Za-z0-9._-]+\Z")
 _TEXT_MEMBER = re.compile(rb"(?![0-9A-Fa-f ]*\Z)[ -~]{17,}\Z")
-INTERNAL_PREFIX = "__"
+INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
+"""Only the first exists. The others are Kafka's, and are reserved for future use."""
 
 
 def check_topic_name(name: str) -> str:
@@ -28,8 +29,8 @@ def check_topic_name(name: str) -> str:
 
 
 def is_internal(name: str) -> bool:
-    """Topics that start with two underscores are FlyQ's own: clients read them but never write or delete them."""
-    return name.startswith(INTERNAL_PREFIX)
+    """Return whether `name` is reserved for a topic that clients cannot create, write to or delete."""
+    return name in INTERNAL_TOPICS
 
 
 def check_changeable(name: str) -> None:

@@ -15,6 +15,7 @@ from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.names import is_internal
 from flyq.testing.loop_thread import LoopThread
 from flyq.testing.silent import SilentNotifier
 
@@ -175,7 +176,7 @@ def require_name(parameter: str, value: object) -> None:
 async def _require_topics(admin: Admin, topics: Sequence[str]) -> None:
     existing = {topic.name for topic in await admin.list_topics()}
     if missing := [name for name in topics if name not in existing]:
-        others = sorted(name for name in existing if not name.startswith("__"))
+        others = sorted(name for name in existing if not is_internal(name))
         raise Pending(f"topic {missing[0]!r} does not exist; existing topics: {others}")
 
 

@@ -27,7 +27,7 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
-from flyq.model.names import INTERNAL_PREFIX
+from flyq.model.names import INTERNAL_TOPICS
 from flyq.model.request import Reply, ServiceRequest, StageTimer
 from flyq.model.topic_config import TopicConfig
 from flyq.net.eager_future import EagerFuture
@@ -103,7 +103,7 @@ class ProduceHandler:
         """Append to one partition. Errors are returned, not raised, so that the other partitions proceed."""
         try:
             partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
-            if partition.topic.startswith(INTERNAL_PREFIX):
+            if partition.topic in INTERNAL_TOPICS:
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
             batches = check_produced(data, config.max_message_bytes, magic)

@@ -25,7 +25,7 @@ from flyq.model.errors import (
     TopicExists,
     UnknownTopicId,
 )
-from flyq.model.feature_levels import KAFKA_LEVEL, RESTORE_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, RESTORE_LEVEL, UNDERSCORE_TOPICS_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_topic_name, is_internal
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
@@ -35,7 +35,9 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     """M7: topic_id := index; fails if the name lives."""
     name = check_topic_name(command.name)
     if is_internal(name):
-        raise InternalTopic(f"topic names that start with two underscores are reserved for internal topics: {name!r}")
+        raise InternalTopic(f"the name {name!r} is reserved for an internal topic")
+    if image.feature_level < name_level(name):
+        raise InternalTopic(f"the name {name!r} needs feature level {name_level(name)}; upgrade all brokers first")
     if (living := image.topic(name)) is not None:
         raise TopicExists(f"topic {name!r} already exists", {"topic_id": living.topic_id})
     if not 1 <= command.partitions <= MAX_PARTITIONS_PER_TOPIC:
@@ -60,6 +62,11 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
 
 
+def name_level(name: str) -> int:
+    """Return the feature level that a new topic's name needs."""
+    return UNDERSCORE_TOPICS_LEVEL if name.startswith("__") and not is_internal(name) else 1
+
+
 def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, str]:
     configs = dict(command.configs)
     allowed = (RESTORED_FROM, RESTORE_INCOMPLETE) if image.feature_level >= RESTORE_LEVEL else ()
@@ -68,7 +75,7 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
-    topic = _changeable(image, command.topic_id)
+    topic = _living(image, command.topic_id)
     offsets = topic_deleted(image, index, topic, command.time_ms)
     return (TopicDeleted(topic.topic_id), *offsets), Reply({"topic_id": topic.topic_id})
 
@@ -85,7 +92,7 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
 
 
 def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> Decision:
-    topic = _changeable(image, command.topic_id)
+    topic = _living(image, command.topic_id)
     count = len(topic.partitions)
     if count != command.expected_count:
         raise MetadataConflict(
@@ -147,13 +154,6 @@ def _living(image: MetadataImage, topic_id: int) -> TopicState:
         raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be changed")
     if topic is None:
         raise UnknownTopicId(f"topic id {topic_id} does not exist; the topic was deleted or recreated")
-    return topic
-
-
-def _changeable(image: MetadataImage, topic_id: int) -> TopicState:
-    topic = _living(image, topic_id)
-    if is_internal(topic.name):
-        raise InternalTopic(f"topic {topic.name!r} is internal and cannot be changed")
     return topic
 
 

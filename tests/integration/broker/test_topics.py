@@ -36,7 +36,7 @@ async def test_each_topic_gets_its_own_result(rig: Any) -> None:
         (m.NewTopic("bad/name"), InvalidName),
         (m.NewTopic("../../etc"), InvalidName),
         (m.NewTopic(""), InvalidName),
-        (m.NewTopic("__own"), InternalTopic),
+        (m.NewTopic("__transaction_state"), InternalTopic),
         (m.NewTopic("good", 1), TopicExists),
         (m.NewTopic("none", 0), InvalidPartitions),
         (m.NewTopic("minus", -1), InvalidPartitions),

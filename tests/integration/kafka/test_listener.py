@@ -35,9 +35,9 @@ async def test_metadata_creates_and_describes_topics(tmp_path: Path) -> None:
     section = KafkaSection(enabled=True, port=0, num_partitions=3)
     async with kafka_broker(tmp_path, kafka=section) as broker, raw_client(broker.kafka_address) as raw:
         assert (await raw.call(named("a", create=False))).topics[0].error_code == 3
-        response = await raw.call(named("a", "a", "a b", "__a", "x" * 300))
+        response = await raw.call(named("a", "a", "a b", "__cluster_metadata", "x" * 300))
         codes = sorted((topic.name, topic.error_code) for topic in response.topics)
-        assert codes == [("__a", 17), ("a", 0), ("a b", 17), ("x" * 300, 17)]
+        assert codes == [("__cluster_metadata", 17), ("a", 0), ("a b", 17), ("x" * 300, 17)]
         assert [f"{node.host}:{node.port}" for node in response.brokers] == [broker.kafka_address]
         [topic] = (await raw.call(MetadataRequest())).topics
         assert [partition.leader_id for partition in topic.partitions] == [1, 1, 1]

@@ -54,3 +54,4 @@ def test_an_accepted_name_is_safe_as_a_path_segment(name: str) -> None:
 def test_internal_names() -> None:
     assert is_internal("__consumer_offsets")
     assert not is_internal("_private")
+    assert not is_internal("__debezium-heartbeat.shop")

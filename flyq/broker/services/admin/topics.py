@@ -25,6 +25,7 @@ from flyq.metadata.commands.commands import (
     DeleteTopic,
     SetFeatureLevel,
 )
+from flyq.metadata.controller.topics import name_level
 from flyq.metadata.image.image import TopicState
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import (
@@ -204,7 +205,7 @@ class TopicController:
             replicas=replicas or UNSET,
         )
         with self._placer.placed(command) as placed:
-            level = self._missing_level(configs, placed.replicas or [])
+            level = self._missing_level(configs, placed.replicas or [], name_level(wanted.name))
             if dry_run or level or replicas:
                 self._proposer.try_out(placed, after=level)
             if dry_run:
@@ -265,9 +266,12 @@ class TopicController:
 
     # -- parts --------------------------------------------------------------------------------------------
 
-    def _missing_level(self, configs: Mapping[str, str], replicas: list[list[int]]) -> SetFeatureLevel | None:
-        needed = replicas or not KAFKA_ONLY_KEYS.keys().isdisjoint(configs)
-        return SetFeatureLevel(KAFKA_LEVEL) if needed and self._context.image().feature_level < KAFKA_LEVEL else None
+    def _missing_level(
+        self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
+    ) -> SetFeatureLevel | None:
+        if replicas or not KAFKA_ONLY_KEYS.keys().isdisjoint(configs):
+            level = max(level, KAFKA_LEVEL)
+        return SetFeatureLevel(level) if self._context.image().feature_level < level else None
 
     async def _changeable(self, name: str, deadline: float) -> TopicState:
         """The topic, also when another broker was told of it a moment ago."""

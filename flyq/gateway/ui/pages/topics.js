@@ -31,7 +31,7 @@ export function picker(page, found, { problems = false } = {}) {
   const unwell = (row) => row.leaderless + row.under_replicated > 0;
   function show() {
     const words = search.value.trim().toLowerCase().split(/\s+/);
-    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!only.checked || unwell(row)) && (internal.checked || !row.name.startsWith("__")));
+    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!only.checked || unwell(row)) && (internal.checked || row.name !== "__consumer_offsets"));
     put(number, rows.length === all.length ? many(all.length, "topic") : `${count(rows.length)} of ${many(all.length, "topic")}`);
     found(rows);
   }

@@ -15,6 +15,7 @@ from flyq.metadata.commands.commands import (
     CreateTopic,
     DeleteTopic,
     RegisterBroker,
+    SetFeatureLevel,
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.controller import handle
@@ -141,6 +142,17 @@ def test_a_name_lives_once_and_comes_back_under_another_id() -> None:
 )
 def test_create_refuses(command: CreateTopic, error: type[FlyqError], match: str) -> None:
     Cluster(3).refused(command, error, match)
+
+
+def test_names_with_two_underscores_are_refused_below_level_6_as_in_older_versions() -> None:
+    cluster = Cluster(0)
+    cluster.do(msgspec.structs.replace(register(0), level=6))
+    cluster.do(SetFeatureLevel(5))
+    cluster.refused(CreateTopic("__mine", 1, 1), InternalTopic, "level 6")
+    cluster.do(SetFeatureLevel(6))
+    cluster.do(DeleteTopic(cluster.create("__mine").topic_id))
+    for name in "__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata":
+        cluster.refused(CreateTopic(name, 1, 1), InternalTopic, "reserved")
 
 
 def test_without_brokers_no_topic() -> None:
