@@ -63,7 +63,7 @@ async def measure(
         own = [row for row in rows if row.setup.nodes == nodes]
         share = len(own) * _WEIGHTS[nodes] / sum(_WEIGHTS[row.setup.nodes] for row in rows if row.setup.nodes >= nodes)
         end = time.monotonic() + (deadline - time.monotonic()) * share
-        listener = any(row.system == "flyq" and (row.client in KAFKA_CLIENTS or row.action == "cross") for row in own)
+        listener = any(row.system != "kafka" and (row.client in KAFKA_CLIENTS or row.action == "cross") for row in own)
         took: dict[Row, float] = {}
         async with aclosing(Stage(options._replace(nodes=nodes, kafka_listener=listener), report)) as stage:
             for group in schedule(own, options.runs):

@@ -66,10 +66,11 @@ NATIVE = "FlyQ's client against Kafka with confluent-kafka"
 PURE = "Without the accelerator, against Kafka with aiokafka"
 PARTITIONS = "Many partitions, against FlyQ with 12"
 LISTENER = "confluent-kafka on FlyQ, against confluent-kafka on Kafka"
+PURE_LISTENER = "confluent-kafka on FlyQ without the accelerator, against confluent-kafka on Kafka"
 FORMATS = "Reading the other record format, against the client's own"
 LATENCY = "Latency at 1,000 records/s"
 RESOURCES = "Broker overhead, memory and startup"
-SECTIONS = (NATIVE, PURE, PARTITIONS, LISTENER, FORMATS, LATENCY, RESOURCES)
+SECTIONS = (NATIVE, PURE, PARTITIONS, LISTENER, PURE_LISTENER, FORMATS, LATENCY, RESOURCES)
 
 _CALLS = {
     "send": ("produce", "`await send`", 3.0),
@@ -81,6 +82,7 @@ _CALLS = {
     "run": ("consume", "`run`, key order", 0.5),
 }
 _BASIC = ("send", "async-for")
+_ZSTD = Setup(shape="zstd")
 
 
 def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
@@ -99,12 +101,20 @@ def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
         if client == "send" and setup == Setup(3):  # with the default linger, tiny batches overload three JVMs
             tuned = kafka._replace(client="linger-confluent")
             yield Target(NATIVE, f"{label}, against `linger.ms=100`", row, (tuned,), None)
-        if headline or full:
+        if headline or (full and (setup, action) != (_ZSTD, "produce")):
             yield Target(LISTENER, action, kafka._replace(system="flyq"), (kafka,), 1 if headline else None)
         if setup == Setup() or (headline and full):
             yield Target(PURE, label, row._replace(system="pure"), (kafka._replace(client="aiokafka"),), 1)
         if share := {120: 0.8, 1000: 0.5}.get(setup.partitions):
             yield Target(PARTITIONS, label, row, (row._replace(setup=setup._replace(partitions=12)),), share)
+
+
+def _validation() -> Iterator[Target]:
+    """Both brokers check every produced record, and must decompress a zstd batch for that."""
+    plain, zstd = (Row(setup, "produce", "kafka", "confluent") for setup in (Setup(), _ZSTD))
+    yield Target(LISTENER, "produce", zstd._replace(system="flyq"), (zstd,), 1)
+    for kafka in (plain, zstd):
+        yield Target(PURE_LISTENER, "produce", kafka._replace(system="pure"), (kafka,), None)
 
 
 def _formats() -> Iterator[Target]:
@@ -153,6 +163,7 @@ def make_targets(full: bool) -> list[Target]:
     paced = [base._replace(partitions=1) for base in bases if full or base.durability == "os"]
     return [
         *(target for setup in setups for target in _throughput(setup, full)),
+        *_validation(),
         *_formats(),
         *(target for setup in paced for target in _latency(setup, full)),
         *_resources(),
@@ -183,7 +194,8 @@ def schedule(rows: Sequence[Row], runs: int) -> list[tuple[Row, ...]]:
     """
     groups: dict[tuple[Setup, str], tuple[Row, ...]] = {}
     for row in rows:
-        kind = "pure" if row.system == "pure" or row.client == "aiokafka" else row.source.action
+        pure = row.client == "aiokafka" or (row.system == "pure" and row.client != "confluent")
+        kind = "pure" if pure else row.source.action
         groups[row.setup, kind] = (*groups.get((row.setup, kind), ()), row)
     headline = [group for (setup, kind), group in groups.items() if (setup, kind) == (Setup(setup.nodes), "produce")]
     others = [group for group in groups.values() if group not in headline]

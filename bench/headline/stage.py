@@ -15,6 +15,7 @@ from bench.flyq_cluster import first_record, running_system
 from bench.headline.brokers import Brokers, Topic, run_client, temporary_topic, time_limit
 from bench.headline.meter import Sample
 from bench.headline.plan import Row, Setup
+from bench.headline.records import SHAPES
 from bench.headline.release import release_latency
 from bench.options import Options
 from bench.pool import BrokerPool
@@ -65,6 +66,8 @@ class Stage:
     async def _throughput(self, source: Row, pending: list[Row]) -> None:
         """Run a producer and then the consumers of its topic, removing each reported row from `pending`."""
         brokers = await self._brokers(source.system)
+        if source.system == "kafka" and "zstd" in SHAPES[source.setup.shape]:
+            await self._warm_up_decompression(brokers, source)
         async with temporary_topic(brokers, source.setup) as topic:
             await self._settle()
             sample = await run_client(source, topic, self._options)
@@ -180,6 +183,16 @@ class Stage:
         async with temporary_topic(kafka, reader.setup) as topic:
             await run_client(reader.source, topic, self._options._replace(seconds=10 + 10 * kafka.nodes))
             await run_client(reader, topic, self._options._replace(seconds=5))
+
+    async def _warm_up_decompression(self, kafka: Brokers, row: Row) -> None:
+        """Kafka validates compressed batches with other code, which the JVM must compile too."""
+        if "zstd" in self._warm or self._options.quick:
+            return
+        begin = time.monotonic()
+        async with temporary_topic(kafka, row.setup) as topic:
+            await run_client(row, topic, self._options._replace(seconds=10))
+        self._warm.add("zstd")
+        self.setup_seconds += time.monotonic() - begin
 
     async def _stop(self, system: str) -> None:
         self._pids.pop(system, None)

@@ -19,6 +19,7 @@ from flyq.records.body import decode_body
 from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.header import HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
 from flyq.records.kafka_body import Scan
+from flyq.records.reader import decode_records, plain_body
 
 if accelerator.ENABLED:
     from flyq.records import _transcode
@@ -34,6 +35,7 @@ _MIN_COST = 2 * KIB  # each decompression has a fixed cost
 _USUAL_RATIO = 4
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
+_LINKED_BLOCKS = "Kafka's Java client cannot read lz4 frames with linked blocks"
 
 
 class InlineCheck:
@@ -112,7 +114,7 @@ class RecordCheck:
         Raises:
             CorruptBatch: A body is malformed.
             InvalidBatch: A timestamp is too large.
-            KeyRequired: `details["records"]` has the positions of the records without a key in their batch.
+            KeyRequired: `details["records"]` has the positions of one batch's keyless records, counted over `data`.
             RecordTooLarge: A rewritten batch exceeds the limit.
         """
         parts, left = self._parts, SMALL_BODY_BYTES
@@ -127,10 +129,7 @@ class RecordCheck:
                     parts.append(self._checked(batch, header, body))
             except CorruptBatch as error:
                 budget.release_frames(error)
-                raise CorruptBatch(
-                    f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}",
-                    {"offset": header.base_offset, "last_offset": header.last_offset},
-                ) from None
+                raise _undecodable(header, error) from None
         checked, at = [], 0
         for part in parts:
             checked.append((at, parse_header(part)))
@@ -141,12 +140,13 @@ class RecordCheck:
     def _checked(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
         """Return `batch`, or a rewritten copy."""
         if _has_linked_blocks(batch, header):
-            raise CorruptBatch("Kafka's Java client cannot read lz4 frames with linked blocks")
+            raise CorruptBatch(_LINKED_BLOCKS)
         magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
         delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
         found = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
         if found.keyless:
-            raise _key_required(found.keyless, header)
+            first = sum(earlier.record_count for _, earlier in self._batches[: len(self._parts)])
+            raise _key_required(found.keyless, header, first)
         largest = header.base_timestamp + found.largest_timestamp_delta
         if largest > LARGEST_TIMESTAMP:
             raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
@@ -163,6 +163,17 @@ class RecordCheck:
                 f"with corrected offset deltas, a batch exceeds the topic's max.message.bytes={limit}", {"limit": limit}
             )
         return rewritten
+
+
+def check_stored(batch: Buffer, header: BatchHeader) -> None:
+    """Check that every client can decode a stored batch. Raises `CorruptBatch` and `UnsupportedCodec`."""
+    if decode_records(batch, header) and header.magic != MAGIC:
+        try:
+            if _has_linked_blocks(batch, header):
+                raise CorruptBatch(_LINKED_BLOCKS)
+            kafka_body.scan_body(plain_body(batch, header), header.record_count, keyed=False)
+        except CorruptBatch as error:
+            raise _undecodable(header, error) from None
 
 
 def lacks_max_timestamp(header: BatchHeader) -> bool:
@@ -185,7 +196,14 @@ def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
     return Scan(max(columns.timestamps or (0,)), keyless)
 
 
-def _has_linked_blocks(batch: memoryview, header: BatchHeader) -> bool:
+def _undecodable(header: BatchHeader, error: CorruptBatch) -> CorruptBatch:
+    return CorruptBatch(
+        f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}",
+        {"offset": header.base_offset, "last_offset": header.last_offset},
+    )
+
+
+def _has_linked_blocks(batch: Buffer, header: BatchHeader) -> bool:
     if header.magic == MAGIC or header.codec != _LZ4 or len(batch) <= _LZ4_FLAGS_AT:
         return False
     return not batch[_LZ4_FLAGS_AT] & _LZ4_INDEPENDENT_BLOCKS
@@ -196,10 +214,10 @@ def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -
     return parse_header(batch)
 
 
-def _key_required(keyless: Sequence[int], header: BatchHeader) -> KeyRequired:
+def _key_required(keyless: Sequence[int], header: BatchHeader, first: int) -> KeyRequired:
     others = f", nor do {len(keyless) - 1} more" if len(keyless) > 1 else ""
     # A small compressed batch must not cause a large response.
-    named = list(keyless[: min(MAX_NAMED_RECORDS, header.size // 8)])
+    named = [first + number for number in keyless[: min(MAX_NAMED_RECORDS, header.size // 8)]]
     return KeyRequired(
         f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": named}
     )

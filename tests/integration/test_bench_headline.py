@@ -50,6 +50,14 @@ def test_selected_rows_include_their_references() -> None:
         select(TARGETS, ["sqlite"])
 
 
+def test_validation_is_compared_with_kafka_in_interleaved_runs() -> None:
+    rows = select(TARGETS, ["1n-os*/produce/[fp]*/confluent"])
+    assert [[str(row) for row in group] for group in schedule(rows, 1)] == [
+        [f"{setup}/produce/{system}/confluent" for system in systems]
+        for setup, systems in (("1n-os-12p", ("kafka", "flyq", "pure")), ("1n-os-12p-zstd", ("flyq", "kafka", "pure")))
+    ]
+
+
 def test_other_systems_are_compared_on_the_same_setup() -> None:
     full = make_targets(full=True)
     assert set(TARGETS) < set(full)

@@ -98,7 +98,7 @@ def _batches(path: str, from_offset: int) -> Iterator[offline.FoundBatch]:
 
 @log.command(epilog=EXIT_CODES)
 @path_argument
-@click.option("--deep", is_flag=True, help="Decode every record too.")
+@click.option("--deep", is_flag=True, help="Decode every record too, to find malformed batches.")
 @format_option
 def verify(path: str, deep: bool, form: str) -> int:
     """Verify checksums, offsets, leader epochs and indexes.

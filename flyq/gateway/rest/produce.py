@@ -17,7 +17,7 @@ from flyq.gateway.rest.produce_input import PartitionWrite, expiry_warning, pars
 from flyq.gateway.upgrade import peer_of
 from flyq.host.clock import stopwatch
 from flyq.model import limits
-from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, error_from_code, may_be_written
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, KeyRequired, error_from_code, may_be_written
 from flyq.model.messages import core as m
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
@@ -110,6 +110,18 @@ def _is_command_line_form(request: web.Request) -> bool:
     )
 
 
+def _failed_rows(write: PartitionWrite, error: FlyqError) -> dict[int, dict[str, Any]]:
+    """Return rows by input position. Records without a key are marked, instead of being listed in every row."""
+    keyless = error.details.pop("records", ()) if isinstance(error, KeyRequired) else ()
+    outcome = "unknown" if may_be_written(error) else "not written"
+    row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
+    rows = dict.fromkeys(write.positions, row)
+    for position in (write.positions[number] for number in keyless):
+        own = KeyRequired(f"record {position} has no key; compacted topics require keys", {"record": position})
+        rows[position] = row | error_body(own)
+    return rows
+
+
 def _response(
     topic: str, writes: list[PartitionWrite], results: list[m.ProduceResult], warning: str | None
 ) -> web.Response:
@@ -118,9 +130,7 @@ def _response(
     for write, result in zip(writes, results, strict=True):
         if result.error:
             errors.append(error := error_from_code(result.error, result.message, result.details))
-            outcome = "unknown" if may_be_written(error) else "not written"
-            row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
-            rows.update(dict.fromkeys(write.positions, row))
+            rows.update(_failed_rows(write, error))
         else:
             for offset, position in enumerate(write.positions, result.base_offset):
                 rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written"}

@@ -192,7 +192,7 @@ async def init_producer_id(call: Call, request: t.InitProducerIdRequest) -> t.In
     try:
         issued = await call.run(InitProducerIdRequest(), InitProducerIdResponse)
     except e.FlyqError as error:
-        if error.retriable or isinstance(error, e.OutcomeUnknown):
+        if error.retriable or isinstance(error, e.OutcomeUnknown | e.QuotaExceeded):
             return t.InitProducerIdResponse(0, Code.COORDINATOR_LOAD_IN_PROGRESS)
         raise
     return t.InitProducerIdResponse(0, 0, issued.producer_id, issued.producer_epoch)

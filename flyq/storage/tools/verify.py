@@ -8,7 +8,7 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, ForeignFolder, UnsupportedCodec
-from flyq.records.reader import decode_records
+from flyq.records.record_check import check_stored
 from flyq.storage.datadir.checkpoint import read_checkpoint
 from flyq.storage.files.identity import read_identity
 from flyq.storage.files.log_types import RecoveryPoint
@@ -104,7 +104,7 @@ def _flushed_to(fs: FileSystem, segment: SegmentFile) -> int:
 
 def _verify_body(batch: FoundBatch) -> Iterator[Problem]:
     try:
-        decode_records(batch.data, batch.header)
+        check_stored(batch.data, batch.header)
     except (CorruptBatch, UnsupportedCodec) as error:
         yield Problem("body", batch.path, batch.position, batch.header.base_offset, error.message)
 

@@ -11,6 +11,7 @@ from flyq.records.compression import plain_size
 from flyq.records.conversion import convert
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, check_batch, parse_header
 from flyq.records.reader import decode_columns, decode_records, read_records
+from flyq.records.record_check import python_scan
 from flyq.records.rewrite import thin_batch
 from flyq.records.validation import check_produced
 from tests.fuzz.target import Target, exact
@@ -75,6 +76,29 @@ def transcoded(data: bytes) -> None:
         raise
 
 
+def scanned(data: bytes) -> None:
+    """The input is as for `transcoded`. Both scans must agree, and accept only what readers can decode."""
+    if len(data) < 2 or not data[0]:
+        return
+    count, keyed, body = data[0], bool(data[1] & 1), exact(data[2:])
+    magic = MAGIC if data[2:3] == b"\x85" else MAGIC_KAFKA
+    compiled = _transcode.scan(body, magic, count, keyed) if accelerator.ENABLED else None
+    try:
+        found = python_scan(body, magic, count, keyed)
+    except CorruptBatch:
+        assert compiled is None
+        raise
+    expected = found.largest_timestamp_delta if found.sequential and not found.keyless else None
+    if magic == MAGIC:
+        assert compiled in (expected, None)  # it leaves unusual encodings to Python
+        return
+    assert compiled == expected or not accelerator.ENABLED
+    columns = kafka_body.decode_body(b"".join(kafka_body.renumber_records(body, count)), count, count - 1)
+    assert found.largest_timestamp_delta == max(columns.timestamps or (0,))
+    assert list(found.keyless) == [n for n, key in enumerate(columns.keys or [None] * count) if keyed and key is None]
+    assert not found.sequential or columns == kafka_body.decode_body(body, count, count - 1)
+
+
 _KAFKA = [bytes(convert(batch, parse_header(batch), MAGIC_KAFKA)[0].data) for batch in batches()]
 BODIES = [
     bytes([header.record_count, header.last_offset_delta]) + batch[HEADER_SIZE : header.size]
@@ -86,4 +110,5 @@ TARGETS = (
     Target("converted", _converted, _KAFKA + batches(), seal=seal_batches),
     Target("kafka_produced", _produced, _KAFKA[:5], seal=seal_batches),
     Target("transcoded", transcoded, BODIES),
+    Target("scanned", scanned, BODIES),
 )

@@ -160,7 +160,7 @@ async def test_a_batch_over_the_limit_is_refused(rig: Any) -> None:
 
 
 async def test_full_validation_decodes_in_order(rig: Any) -> None:
-    topic_id = await rig.create("orders", validate_records="full")
+    topic_id = await rig.create("orders")
     lying = rig_batch(b"aaaa", b"b")
     lying[HEADER_SIZE + 1] ^= 0xFF  # the body is no CBOR any more, the checksum is right
     reseal(lying)

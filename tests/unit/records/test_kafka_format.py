@@ -24,7 +24,7 @@ from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, first_timestamp, read_records
 from flyq.records.rewrite import emptied_batch, thin_batch
 from flyq.records.validation import check_produced
-from tests.fuzz.targets.kafka_records import BODIES, transcoded
+from tests.fuzz.targets.kafka_records import BODIES, scanned, transcoded
 from tests.support.kafka_batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
@@ -98,6 +98,8 @@ def test_both_implementations_agree_on_damaged_bodies() -> None:
             for damaged in (body[:at], body[:at] + bytes([byte]) + body[at + 1 :]):
                 with suppress(CorruptBatch):
                     transcoded(damaged)
+                with suppress(CorruptBatch):
+                    scanned(damaged)
 
 
 @pytest.mark.parametrize("name", ["ff616161", "c1bf6161", "e09fbf61", "eda08061", "f08fbfbf", "f4908080", "6161e282"])
