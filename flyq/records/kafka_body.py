@@ -17,6 +17,9 @@ from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.body import Columns
 from flyq.records.message import Headers
 
+_NEGATIVE = 1
+"""The sign bit in the first byte of a zigzag varint."""
+
 
 class Scan(NamedTuple):
     """What validation needs to know about a well-formed body of either format."""
@@ -41,7 +44,7 @@ def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
             offset, at = _read_int(body, at)
             if offset != number:
                 sequential = False
-            if keyed and _read_int(body, at)[0] == -1:
+            if keyed and body[at] & _NEGATIVE:
                 keyless.append(number)
             at = _skip_bytes(body, _skip_bytes(body, at))
             if body[at]:
@@ -176,12 +179,18 @@ def _read_int(data: Buffer, at: int) -> tuple[int, int]:
 
 def _skip_bytes(data: Buffer, at: int) -> int:
     """The result may be beyond the end of `data`."""
+    first = data[at]
+    if first == 1:  # null
+        return at + 1
+    if not first & _NEGATIVE:
+        if first < 0x80:
+            return at + 1 + (first >> 1)
+        if (second := data[at + 1]) < 0x80:
+            return at + 2 + ((first & 0x7F) >> 1 | second << 6)
     length, at = _read_int(data, at)
-    if length >= 0:
-        return at + length
     if length < -1:
         raise ValueError(f"a field declares {length} bytes")
-    return at
+    return at + max(length, 0)
 
 
 def _skip_headers(data: Buffer, at: int, limit: int) -> tuple[int, int]:
@@ -189,10 +198,9 @@ def _skip_headers(data: Buffer, at: int, limit: int) -> tuple[int, int]:
     if not 0 <= count <= limit:
         raise ValueError(f"it declares {count} headers; a batch can have 0 to {MAX_HEADER_PAIRS_PER_BATCH} in total")
     for _ in range(count):
-        length, at = _read_int(data, at)
-        if length < 0:
+        if data[at] & _NEGATIVE:
             raise ValueError("a header name is null")
-        at = _skip_bytes(data, at + length)
+        at = _skip_bytes(data, _skip_bytes(data, at))
     return count, at
 
 

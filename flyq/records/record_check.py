@@ -26,12 +26,13 @@ if accelerator.ENABLED:
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
-INLINE_BYTES = (256 if accelerator.ENABLED else 16) * KIB
+INLINE_BYTES = 256 * KIB
 """Plain bytes that one request may decompress, or scan in Python, on the event loop: a few milliseconds at most."""
 MAX_NAMED_RECORDS = 10_000
 """Records that one error names; librdkafka's batches have at most this many by default."""
 
 _MIN_COST = 2 * KIB  # each decompression has a fixed cost
+_PYTHON_RECORD_COST = 128  # and so has each record without the accelerator
 _USUAL_RATIO = 4
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
@@ -65,14 +66,15 @@ class InlineCheck:
 
     def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
         codec, limit = header.codec, self._left
-        if len(batch) * (_USUAL_RATIO if codec else 1) > limit or _has_linked_blocks(batch, header):
+        cost = max(_MIN_COST if codec else 0, 0 if accelerator.ENABLED else _PYTHON_RECORD_COST * header.record_count)
+        if max(cost, len(batch) * (_USUAL_RATIO if codec else 1)) > limit or _has_linked_blocks(batch, header):
             return None
         self._left = 0  # a failed attempt may have used it all
         try:
             body = bounded.small_body(batch, header, limit)
             if body is None:
                 return None
-            self._left = limit - max(len(body), _MIN_COST if codec else 0)
+            self._left = limit - max(len(body), cost)
             if accelerator.ENABLED:
                 return _transcode.scan(body, header.magic, header.record_count, keyed)
             found = python_scan(body, header.magic, header.record_count, keyed)

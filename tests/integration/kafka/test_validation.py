@@ -95,7 +95,7 @@ async def test_the_runbook_gets_a_group_past_a_stored_batch(broker: Broker, raw:
 
     good, server = kafka_batch(RECORDS), ("-b", broker.address)
     assert await write(raw, "unchecked", good, MALFORMED, good) == [(0, 0), (0, 4), (0, 8)]
-    code, out, _ = await command("log", "verify", "--deep", str(tmp_path / "unchecked-0"))
+    code, out, _ = await command("log", "verify", "--deep", str(tmp_path / "data"))
     assert code == 10 and "offsets 4 to 7 cannot be decoded" in out
     code, _, err = await command("consume", "unchecked", "-o", "start", "-e", "--skip-corrupt", *server)
     assert code == 0 and "offsets 4 to 7" in err and "resumes at offset 8" in err
