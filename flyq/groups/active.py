@@ -6,15 +6,14 @@ reassigned in the metadata.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Iterable, Iterator, Set
 
-from flyq.groups.assignors import ASSIGNORS, Assignment, Candidate
+from flyq.groups.assignors import Assignment
 from flyq.groups.members import AGAIN_SECONDS, ActiveMember
+from flyq.groups.target import compute_target
 from flyq.metadata.commands.group_commands import SetMember
-from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
 from flyq.model.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
 
@@ -60,19 +59,12 @@ class ActiveGroup:
         """Compute the target; members that are going get nothing. True when anybody is to have something else."""
         self.dirty_at = None
         before = {member.member_id: self.wanted(member) for member in self.state.members.values()}
-        counts: dict[int, int] = {}
-        candidates = []
+        subscribers = []
         for member in self.state.members.values():
             live = self.live.get(member.member_id)
-            if live is not None and live.going and not live.away:
-                continue
-            names = live.topics if live is not None and live.topics is not None else member.topics
-            topics = _topics(image, names)
-            counts.update(topics)
-            name = member.instance or member.member_id
-            candidates.append(Candidate(member.member_id, name, frozenset(topics), member.assigned))
-        found = ASSIGNORS.get(assignor_of(self.state.configs))(candidates, counts)
-        self.target = {member: _bounded(keys) for member, keys in found.items()}
+            if live is None or live.away or not live.going:
+                subscribers.append((member, member.topics if live is None or live.topics is None else live.topics))
+        self.target = compute_target(image, self.state.configs, subscribers)
         self.unsettle(self.state.members)
         return any(self.wanted(member) != before[member.member_id] for member in self.state.members.values())
 
@@ -100,11 +92,11 @@ class ActiveGroup:
 
     # -- steps ----------------------------------------------------------------------------------------------
 
-    def steps(self, leader_epoch: int, now: float) -> Iterator[SetMember]:
-        """What can be done now, one command a member at a time."""
+    def steps(self, members: Iterable[bytes], leader_epoch: int, now: float) -> Iterator[SetMember]:
+        """Yield the next command of each of these members, unless one is in flight."""
         if self.target is None:
             return
-        for member_id in sorted(self.unsettled):
+        for member_id in sorted(members):
             member, live = self.state.members.get(member_id), self.live.get(member_id)
             if member is None or live is None or live.going:
                 self.unsettled.discard(member_id)
@@ -139,23 +131,3 @@ class ActiveGroup:
             list(topics) if topics is not None else None,
             subscription,
         )
-
-
-def _topics(image: MetadataImage, names: tuple[str, ...]) -> dict[int, int]:
-    found = (image.topic(name) for name in names)
-    return {topic.topic_id: len(topic.partitions) for topic in found if topic is not None}
-
-
-def _bounded(keys: set[PartitionKey]) -> set[PartitionKey]:
-    """What a heartbeat can name; the rest stays without an owner."""
-    return keys if len(keys) <= MAX_ASSIGNED_PARTITIONS else set(sorted(keys)[:MAX_ASSIGNED_PARTITIONS])
-
-
-def assignor_of(configs: Mapping[str, str]) -> str:
-    """The group's assignor; the default one where this broker does not have it (a plug-in)."""
-    name = configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
-    try:
-        ASSIGNORS.get(name)
-    except InvalidConfig:
-        return DEFAULT_ASSIGNOR
-    return name

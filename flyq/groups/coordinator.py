@@ -36,6 +36,7 @@ from flyq.metadata.image.group_image import GroupState, MemberState
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     BrokerBusy,
+    FencedInstance,
     FencedMember,
     FlyqError,
     GroupFull,
@@ -218,9 +219,11 @@ class GroupCoordinator:
             group.disturb(moment.now)
         if before.members is state.members:
             return
-        for member_id in [m for m in group.live if m not in state.members]:
-            self._gone(group, member_id, moment)
-        for member in state.members.values():
+        changed = sorted(state.members.changed_keys(before.members))
+        for member_id in changed:
+            if member_id not in state.members:
+                self._gone(group, member_id, moment)
+        for member in filter(None, map(state.members.get, changed)):
             live = group.live.get(member.member_id)
             earlier = before.members.get(member.member_id)
             if live is None:
@@ -231,7 +234,7 @@ class GroupCoordinator:
                     live.topics = None
             if live is not None and member.away and not live.away:
                 self._went_away(group, member, live, moment)
-        group.unsettle(state.members)
+        group.unsettle(changed)  # members that wait for a freed partition are still unsettled
         if not len(state.members):
             del self._groups[group_id]
 
@@ -279,10 +282,10 @@ class GroupCoordinator:
 
     # -- commands -------------------------------------------------------------------------------------------
 
-    def _steps(self, group: ActiveGroup, moment: Moment) -> None:
+    def _steps(self, group: ActiveGroup, members: Iterable[bytes], moment: Moment) -> None:
         groups = self._image.groups
         assert groups is not None
-        for command in group.steps(groups.partition_of(group.group_id).leader_epoch, moment.now):
+        for command in group.steps(members, groups.partition_of(group.group_id).leader_epoch, moment.now):
             self._out.append(Propose(("set", group.group_id, command.member), command))
 
     def _remove(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, away: bool) -> None:
@@ -366,6 +369,7 @@ class GroupCoordinator:
             live = group.live[request.member]
             if isinstance(request, KafkaHeartbeat) != (state.kafka is not None):
                 raise InvalidRequest(f"member id {request.member.hex()} is in use by a client of another protocol")
+            self._check_instance(request)
             if request.epoch in (LEAVE, LEAVE_STATIC):
                 self._leave(token, request, group, live, moment)
             elif isinstance(request, KafkaHeartbeat):
@@ -390,6 +394,17 @@ class GroupCoordinator:
         if not moment.lease:
             raise LeaseExpired("the coordinator's lease has expired; retry")
 
+    def _check_instance(self, request: GroupHeartbeatRequest) -> None:
+        """A KIP-848 member must hold the instance id that it sends. Native members rejoin and wait for it instead."""
+        if not isinstance(request, KafkaHeartbeat) or request.instance is None or request.epoch == JOIN:
+            return
+        group = self._groups.get(request.group)
+        holder = group.state.instances.get(request.instance) if group is not None else None
+        if holder is None:
+            raise UnknownMember("no member of the group has this instance id")
+        if holder != request.member:
+            raise FencedInstance("another member has taken over this instance id")
+
     def _unknown(self, token: Token, request: GroupHeartbeatRequest, moment: Moment, client_id: str, host: str) -> None:
         """The member is not in metadata."""
         known = (request.group, request.member)
@@ -397,6 +412,7 @@ class GroupCoordinator:
         if request.epoch != JOIN:
             if joining is not None and request.epoch < 0:
                 joining.abandoned = True
+            self._check_instance(request)
             raise UnknownMember(f"the group has no member {request.member.hex()}")
         if joining is not None:
             if joining.token is not None:
@@ -510,7 +526,7 @@ class GroupCoordinator:
             raise NotReady("the request's member epoch is newer than this broker's; retry")
         if live.heard(state, request):
             group.unsettle((state.member_id,))
-            self._steps(group, moment)
+            self._steps(group, (state.member_id,), moment)
         if request.topics is not None and request.epoch != JOIN:
             topics = tuple(sorted(set(request.topics)))
             if topics != (state.topics if live.topics is None else live.topics) and topics:
@@ -534,7 +550,7 @@ class GroupCoordinator:
             if group.dirty_at is not None and moment.now >= group.dirty_at:
                 self.rebalances[group_id] += group.retarget(self._image)
             if group.unsettled:
-                self._steps(group, moment)
+                self._steps(group, group.unsettled, moment)
 
     def _expire(self, moment: Moment) -> None:
         """Sessions that are over, releases that took too long, removals that metadata does not show."""

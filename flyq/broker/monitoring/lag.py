@@ -13,8 +13,8 @@ from typing import NamedTuple, TypeAlias
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.series import Series
-from flyq.broker.services.admin.groups import state_of
 from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
@@ -61,6 +61,7 @@ class GroupLag:
         self.left_out = 0
         self._times: dict[tuple[PartitionId, int], int] = {}
         self._lock = asyncio.Lock()
+        self._states = GroupStateCache()
         self._fresh_until = 0.0
         self._reads = 0
 
@@ -186,14 +187,19 @@ class GroupLag:
 
     def _coordinated(self) -> Iterator[Snapshot | None]:
         """The first `MOST_ROWS` groups of which this broker is the coordinator."""
-        groups, driver = self._context.image().groups, self._groups
+        image = self._context.image()
+        groups, driver = image.groups, self._groups
         found: list[tuple[bytes, GroupState]] = []
         for partition in groups.partitions if groups is not None else ():
             if partition.coordinator == self._context.broker_id:
                 found += islice(partition.groups.items(), MOST_ROWS - len(found))
                 yield None
         names = [(group_text(group_id),) for group_id, _ in found]
-        states = [(*name, state_of(group)) for name, (_, group) in zip(names, found, strict=True)]
+        states = []
+        for name, (group_id, group) in zip(names, found, strict=True):
+            states.append((*name, self._states.get(image, group_id, group)))
+            if len(states) % _TURN == 0:
+                yield None
         yield reading("flyq_consumer_group_state", [(labels, 1) for labels in states])
         members = [(name, len(group.members)) for name, (_, group) in zip(names, found, strict=True)]
         yield reading("flyq_consumer_group_members", members)

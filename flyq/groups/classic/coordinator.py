@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from flyq.groups.classic.checkpoint import Checkpoint, restore
+from flyq.groups.classic.checkpoint import Baseline, Checkpoint, restore
 from flyq.groups.classic.group import ClassicGroup, HeldResponse
 from flyq.groups.coordinator import MOST_JOINING, JoinRateLimiter
 from flyq.groups.members import AGAIN_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
@@ -20,6 +20,7 @@ from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     BrokerBusy,
+    FencedInstance,
     FlyqError,
     GroupFull,
     InconsistentGroupProtocol,
@@ -53,6 +54,7 @@ class _Entry:
     leader_epoch: int
     group: ClassicGroup
     checkpoint: Checkpoint | None = None
+    baseline: Baseline = field(default_factory=Baseline)
     stored_index: int = 0
     due: float = 0.0
 
@@ -90,6 +92,7 @@ class ClassicCoordinator:
         if size > MAX_CLASSIC_MEMBER_BYTES:
             raise InvalidRequest(f"a member's metadata can have at most {MAX_CLASSIC_MEMBER_BYTES} bytes, not {size}")
         if state.classic is None and len(state.members):
+            self._check_not_replaced(request)
             raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
         if not request.member and not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members are joining; retry with backoff")
@@ -111,7 +114,7 @@ class ClassicCoordinator:
 
     def sync(self, token: Token, request: SyncGroupRequest, moment: Moment) -> None:
         """Handle SyncGroup."""
-        entry = self._active(request.group, moment)
+        entry = self._active(request, moment)
         self._reserve(request.group, sum(len(assignment) for _, assignment in request.assignments))
         entry.due = 0.0
         entry.group.sync(token, request, moment.now)
@@ -120,7 +123,7 @@ class ClassicCoordinator:
 
     def heartbeat(self, request: ClassicHeartbeatRequest, moment: Moment) -> None:
         """Handle Heartbeat, which has succeeded if this returns."""
-        self._active(request.group, moment).group.heartbeat(request, moment.now)
+        self._active(request, moment).group.heartbeat(request, moment.now)
 
     def leave(self, token: Token, request: LeaveGroupRequest, moment: Moment) -> None:
         """Handle LeaveGroup."""
@@ -146,11 +149,18 @@ class ClassicCoordinator:
         if not moment.lease:
             raise LeaseExpired("the coordinator's lease has expired; retry")
 
-    def _active(self, group_id: bytes, moment: Moment) -> _Entry:
-        self.check(group_id, moment)
-        if group_id not in self._entries:
+    def _active(self, request: ClassicHeartbeatRequest, moment: Moment) -> _Entry:
+        self.check(request.group, moment)
+        if request.group not in self._entries:
+            self._check_not_replaced(request)
             raise UnknownMember
-        return self._entries[group_id]
+        return self._entries[request.group]
+
+    def _check_not_replaced(self, request: JoinGroupRequest | ClassicHeartbeatRequest) -> None:
+        """Fence a former member whose instance id now belongs to a member of another protocol."""
+        holder = self._state(request.group).instances.get(request.instance or b"")
+        if request.member and holder not in (None, request.member):
+            raise FencedInstance
 
     def _reserve(self, group_id: bytes, size: int) -> None:
         if len(self._unstored) >= MOST_JOINING or self._unstored.total() > MAX_UNSTORED_BYTES:
@@ -226,7 +236,7 @@ class ClassicCoordinator:
         """Finish the checkpoint in progress, then start one for whatever has changed since."""
         if entry.checkpoint is not None and not self._advance(entry, entry.checkpoint, moment):
             return
-        entry.checkpoint = Checkpoint(entry.group, moment.now)
+        entry.checkpoint = Checkpoint(entry.group, entry.baseline, moment.now)
         if not self._advance(entry, entry.checkpoint, moment):
             return
         entry.checkpoint = None
@@ -251,6 +261,7 @@ class ClassicCoordinator:
             checkpoint.in_flight, checkpoint.proposed_at = command, moment.now
             self._out.append(Propose(("classic", entry.group_id, b""), command))
             return False
+        entry.baseline = Baseline(checkpoint.members, state.members)
         for token, member_id, response in checkpoint.responses:
             self._out.append(MemberResponse(token, response if moment.lease else LeaseExpired()))
             if member_id in entry.group.members:

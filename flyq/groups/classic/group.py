@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from flyq.groups.members import NEVER, NEW_COORDINATOR_SECONDS, Token
 from flyq.metadata.commands.group_commands import StoredMember
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import (
     FencedInstance,
     FlyqError,
@@ -65,9 +66,13 @@ class ClassicGroup:
     def __init__(self, generation: Generation, members: Iterable[StoredMember], now: float) -> None:
         self.generation = generation
         self.members = {m.member: Member(m, now + m.session_ms / 1000 + NEW_COORDINATOR_SECONDS) for m in members}
+        self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
+        """The `stored` part of every member. It is immutable, so a checkpoint need not copy it."""
         self.responses: list[HeldResponse] = []
         self.issued_ids: dict[bytes, float] = {}
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
+        self._preferences = Counter(_preference(m.stored) for m in self.members.values())
+        self._waiting = 0
         self._initial_delay_until = 0.0
         self._phase_deadline = self._rebalance_deadline(now + NEW_COORDINATOR_SECONDS)
         for member in self.members.values():
@@ -105,8 +110,8 @@ class ClassicGroup:
             raise InconsistentGroupProtocol("the request's protocol is not the one that the group selected")
         if generation.phase == "joining":
             raise RebalanceInProgress
-        self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
-        member.waiting, member.synced = token, True
+        self._wait(token, member, now)
+        member.synced = True
         if generation.phase == "stable":
             self._respond(member, SyncGroupResponse(generation, member.stored.assignment), now)
         elif request.member == generation.leader:
@@ -115,6 +120,7 @@ class ClassicGroup:
             for member_id, each in self.members.items():
                 each.stored = replace(each.stored, assignment=assignments.get(member_id, b""))
                 self._respond(each, SyncGroupResponse(self.generation, each.stored.assignment), now)
+            self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
 
     def heartbeat(self, request: ClassicHeartbeatRequest, now: float) -> None:
         """Handle Heartbeat, which has succeeded if this returns."""
@@ -175,6 +181,7 @@ class ClassicGroup:
         member = self.members[stored.member] = Member(stored, now + stored.session_ms / 1000)
         if stored.instance is not None:
             self._instances[stored.instance] = member
+        self._record_change(stored.member, None, stored)
         return member
 
     def _remove(self, member: Member, error: FlyqError, now: float) -> None:
@@ -182,11 +189,27 @@ class ClassicGroup:
         del self.members[member.stored.member]
         if member.stored.instance is not None:
             del self._instances[member.stored.instance]
+        self._record_change(member.stored.member, member.stored, None)
+
+    def _record_change(self, member_id: bytes, old: StoredMember | None, new: StoredMember | None) -> None:
+        self.snapshot = self.snapshot.changed({member_id: new})
+        if new is not None:
+            self._preferences[_preference(new)] += 1
+        if old is not None:
+            self._preferences[names := _preference(old)] -= 1
+            if not self._preferences[names]:
+                del self._preferences[names]
+
+    def _wait(self, token: Token, member: Member, now: float) -> None:
+        self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
+        member.waiting = token
+        self._waiting += 1
 
     def _respond(self, member: Member, response: Message | FlyqError, now: float) -> None:
         if member.waiting is not None:
             self.responses.append(HeldResponse(member.waiting, member.stored.member, response))
             member.waiting = None
+            self._waiting -= 1
             member.extend_session(now)
 
     def _deadline(self, member: Member) -> float:
@@ -199,6 +222,7 @@ class ClassicGroup:
     def _rejoin(self, token: Token, member: Member, new: StoredMember, now: float) -> None:
         old, phase = member.stored, self.generation.phase
         member.stored = replace(new, instance=old.instance, assignment=old.assignment)
+        self._record_change(new.member, old, member.stored)
         # The leader of a stable group rejoins to reassign, for example after partitions were added.
         is_retry = phase == "syncing" or (phase == "stable" and new.member != self.generation.leader)
         if is_retry and new.protocols == old.protocols:
@@ -225,8 +249,7 @@ class ClassicGroup:
 
     def _wait_for_generation(self, token: Token, member: Member, now: float) -> None:
         self._start_rebalance(now)
-        self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
-        member.waiting = token
+        self._wait(token, member, now)
         self._complete_join(now)
 
     def _start_rebalance(self, now: float) -> None:
@@ -239,10 +262,9 @@ class ClassicGroup:
         return now + max((m.stored.rebalance_timeout_ms for m in self.members.values()), default=0) / 1000
 
     def _all_joined(self, now: float) -> bool:
-        absent = (m for m in self.members.values() if m.waiting is None)
         if now >= self._phase_deadline:
-            return all(m.stored.instance is not None for m in absent)
-        return now >= self._initial_delay_until and not self.issued_ids and not any(absent)
+            return all(m.stored.instance is not None for m in self.members.values() if m.waiting is None)
+        return now >= self._initial_delay_until and not self.issued_ids and self._waiting == len(self.members)
 
     def _complete_join(self, now: float) -> None:
         old = self.generation
@@ -251,7 +273,8 @@ class ClassicGroup:
         number = old.number % SHORT_EPOCHS + 1
         if not self.members:
             self.generation = Generation(number, "empty", old.protocol_type)
-        elif self._all_joined(now) and (joined := [k for k, m in self.members.items() if m.waiting is not None]):
+        elif self._waiting and self._all_joined(now):
+            joined = [member_id for member_id, m in self.members.items() if m.waiting is not None]
             leader = old.leader if old.leader in joined else joined[0]
             self.generation = Generation(number, "syncing", old.protocol_type, self._select_protocol(), leader)
             self._phase_deadline = self._rebalance_deadline(now)
@@ -265,18 +288,23 @@ class ClassicGroup:
         members = [(m.member, m.instance, dict(m.protocols)[generation.protocol]) for m in listed]
         return JoinGroupResponse(member_id, generation, members)
 
-    def _common_protocols(self, protocols: Iterable[tuple[bytes, bytes]]) -> set[bytes]:
-        return set(dict(protocols)).intersection(*(dict(m.stored.protocols) for m in self.members.values()))
+    def _common_protocols(self, names: Iterable[bytes]) -> set[bytes]:
+        return set(names).intersection(*self._preferences)
 
     def _check_protocols(self, request: JoinGroupRequest) -> None:
         if not request.protocol_type or (self.members and request.protocol_type != self.generation.protocol_type):
             raise InconsistentGroupProtocol("the protocol type is empty or differs from that of the group")
-        if not self._common_protocols(request.protocols):
+        if not self._common_protocols(dict(request.protocols)):
             raise InconsistentGroupProtocol("none of the member's protocols is supported by all members")
 
     def _select_protocol(self) -> bytes:
         """Each member votes for its first choice among the common protocols. The current one wins a tie."""
-        choices = [m.stored.protocols for m in self.members.values()]
-        common = self._common_protocols(choices[0])
-        votes = Counter(next(name for name, _ in protocols if name in common) for protocols in choices)
+        common = self._common_protocols(next(iter(self._preferences)))
+        votes: Counter[bytes] = Counter()
+        for names, count in self._preferences.items():
+            votes[next(name for name in names if name in common)] += count
         return max(votes, key=lambda name: (votes[name], name == self.generation.protocol))
+
+
+def _preference(member: StoredMember) -> tuple[bytes, ...]:
+    return tuple(name for name, _ in member.protocols)

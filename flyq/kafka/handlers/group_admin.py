@@ -66,10 +66,10 @@ def _host(member: o.MemberInfo) -> str:
     return "/" + member.host.rsplit(":", 1)[0].strip("[]")
 
 
-def _assigned(call: Call, member: o.MemberInfo) -> list[t.TopicPartitions]:
+def _assigned(call: Call, keys: list[tuple[int, int]]) -> list[t.TopicPartitions]:
     return [
         t.TopicPartitions(call.broker.topic_uuid(topic_id), name, partitions)
-        for topic_id, partitions in by_topic(member.assigned).items()
+        for topic_id, partitions in by_topic(keys).items()
         if (name := call.broker.topic_name(topic_id)) is not None
     ]
 
@@ -110,7 +110,8 @@ async def _classic_group(call: Call, name: str) -> t.ClassicGroup:
         )
         if info.classic is None:
             shown.member_metadata = encode_subscription(member.topics)
-            shown.member_assignment = encode_assignment({a.topic_name: a.partitions for a in _assigned(call, member)})
+            assigned = _assigned(call, member.assigned)
+            shown.member_assignment = encode_assignment({topic.topic_name: topic.partitions for topic in assigned})
         else:
             shown.member_metadata = member.metadata if info.state == "stable" else b""
             shown.member_assignment = member.assignment
@@ -139,7 +140,8 @@ async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
     if info.classic is not None:  # the client falls back to DescribeGroups
         return t.ConsumerGroup(Code.GROUP_ID_NOT_FOUND, "the group uses the classic protocol", name)
     members = [_consumer_member(call, info, member) for member in info.members]
-    topics = {topic.topic_name for member in members for topic in member.assignment.topic_partitions}
+    assignments = (each for member in members for each in (member.assignment, member.target_assignment))
+    topics = {topic.topic_name for assignment in assignments for topic in assignment.topic_partitions}
     if any(call.missing_topic(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
         return t.ConsumerGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)
     epoch = short_epoch(max((member.epoch for member in info.members), default=0))
@@ -148,7 +150,6 @@ async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
 
 def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.ConsumerMember:
     subscription = member.subscription or Subscription(tuple(member.topics))
-    assignment = t.Assignment(_assigned(call, member))
     return t.ConsumerMember(
         member_id=_member_id(group, member),
         instance_id=optional_text(member.instance),
@@ -157,8 +158,8 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
         client_host=_host(member),
         subscribed_topic_names=subscription.topics,
         subscribed_topic_regex=text(subscription.pattern),
-        assignment=assignment,
-        target_assignment=assignment,
+        assignment=t.Assignment(_assigned(call, member.assigned)),
+        target_assignment=t.Assignment(_assigned(call, member.target)),
         member_type=_CONSUMER_MEMBER,
     )
 

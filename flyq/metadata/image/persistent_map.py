@@ -6,6 +6,8 @@ Keys are hashed into small dictionaries, whose number grows with the map. Iterat
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import compress
+from operator import is_not
 from typing import Generic, TypeVar, overload
 
 K = TypeVar("K")
@@ -94,6 +96,13 @@ class PersistentMap(Generic[K, V]):
                 return PersistentMap._made((only,), len(only))
             return PersistentMap(only.items())
         return self._changed_some(changes)
+
+    def changed_keys(self, other: PersistentMap[K, V]) -> set[K]:
+        """Return the keys whose value is not the same object in both maps. Shared dictionaries are skipped."""
+        if len(self._slots) != len(other._slots):
+            return {key for key in (*self, *other) if self.get(key) is not other.get(key)}
+        pairs = compress(zip(self._slots, other._slots, strict=True), map(is_not, self._slots, other._slots))
+        return {key for a, b in pairs for key in a.keys() | b.keys() if a.get(key) is not b.get(key)}
 
     def _changed_some(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
         slots, mask, count = list(self._slots), len(self._slots) - 1, self._count

@@ -119,8 +119,7 @@ class ListGroupsRequest(Message):
 
 
 class GroupListing(Message):
-    """`state`: `stable`, `rebalancing` (members whose assignment is not what is wanted, as far as metadata tells),
-    `empty` (offsets only)."""
+    """`state`: `stable`, `rebalancing` (a member is away or lacks its target assignment) or `empty` (no members)."""
 
     group: bytes
     state: str = ""
@@ -138,14 +137,15 @@ class ListGroupsResponse(Message):
 
 
 class DescribeGroupsRequest(Message):
-    """Any broker answers. `protocol_data`: return classic members' metadata and assignments without decoding them."""
+    """Any broker answers. `protocol_data`: return classic members' metadata and assignments without decoding them,
+    and the `target` assignment of other members."""
 
     groups: Groups
     protocol_data: bool = False
 
 
 class MemberInfo(Message):
-    """`assigned` are (topic id, partition). Only Kafka clients have the fields after `away`."""
+    """`assigned` are (topic id, partition). Only Kafka clients have `subscription`, `metadata` and `assignment`."""
 
     member: bytes
     epoch: int = 0
@@ -158,10 +158,11 @@ class MemberInfo(Message):
     subscription: Subscription | None = None
     metadata: bytes = b""
     assignment: bytes = b""
+    target: list[tuple[int, int]] = field(default_factory=list)
 
 
 class GroupInfo(Result):
-    """`UnknownGroup` for one that has neither members nor offsets."""
+    """The error is `UnknownGroup` if the group does not exist."""
 
     group: bytes = b""
     state: str = ""

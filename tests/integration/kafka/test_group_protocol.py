@@ -200,3 +200,45 @@ async def test_restart_keeps_a_stable_group_and_accepts_new_commits(tmp_path: Pa
         assert (await raw.call(g.SyncGroupRequest("g", 1, member))).assignment == ASSIGNMENT
         assert await commit(raw, 3, member, 1) == 0
         assert await offsets(raw) == {("t", 0): 3}
+
+
+async def test_replaced_static_member_is_fenced_on_every_api(raw: RawClient) -> None:
+    join = replace(CONSUMER_JOIN, instance_id="i")
+    old = await raw.call(join)
+    beat = g.ConsumerGroupHeartbeatRequest("g", "m", old.member_epoch, "i")
+    assert (await raw.call(replace(beat, instance_id="other"))).error_code == Code.UNKNOWN_MEMBER_ID
+    assert (await raw.call(replace(beat, member_epoch=-2))).error_code == 0
+    new = await raw.call(replace(join, member_id="n"))
+    for request in (
+        beat,
+        replace(beat, member_epoch=-1),
+        replace(beat, member_epoch=-2),
+        g.HeartbeatRequest("g", 1, "m", "i"),
+        g.SyncGroupRequest("g", 1, "m", "i"),
+        replace(JOIN, member_id="m", group_instance_id="i"),
+    ):
+        assert (await raw.call(request)).error_code == Code.FENCED_INSTANCE_ID, request
+    left = await raw.call(g.LeaveGroupRequest("g", members=[g.LeavingMember("m", "i")]))
+    assert left.members[0].error_code == Code.FENCED_INSTANCE_ID
+    assert (await raw.call(replace(beat, member_id="n", member_epoch=new.member_epoch))).error_code == 0
+
+
+async def test_handover_is_reported_on_both_ports(client: flyq.Client, raw: RawClient) -> None:
+    async def states() -> list[str]:
+        return [
+            (await raw.call(a.ListGroupsRequest())).groups[0].group_state,
+            (await raw.call(a.ConsumerGroupDescribeRequest(["g"]))).groups[0].group_state,
+            (await client.admin.list_groups())[0].state,
+        ]
+
+    await raw.call(replace(CONSUMER_JOIN, member_id="idle", subscribed_topic_names=["missing"]))
+    assert await states() == ["Stable", "Stable", "stable"]
+    await heartbeat_until(raw, await raw.call(CONSUMER_JOIN), 2)
+    await raw.call(replace(CONSUMER_JOIN, member_id="n"))
+    assert await states() == ["Reconciling", "Reconciling", "rebalancing"]
+    [group] = (await raw.call(a.ConsumerGroupDescribeRequest(["g"]))).groups
+    counts = [
+        [sum(len(topic.partitions) for topic in each.topic_partitions) for each in (m.assignment, m.target_assignment)]
+        for m in group.members
+    ]
+    assert counts == [[0, 0], [2, 1], [0, 1]]

@@ -170,7 +170,7 @@ class ConsumerClient(KafkaClient):
         if response.error in (e.UnknownMember.code, e.FencedMember.code):
             self.owned, self.target, self.generation = set(), frozenset(), 0
         elif response.error:
-            self.dead, self.coordinator = response.error == e.UnreleasedInstance.code, None
+            self.dead, self.coordinator = response.error in (e.UnreleasedInstance.code, e.FencedInstance.code), None
         else:
             self.generation, self.in_sync = short_epoch(response.epoch), True
             self.session_until = self.sent_at + response.session_ms / 1000

@@ -12,10 +12,11 @@ from flyq.broker.services.groups import GroupDirectory, committed
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
+from flyq.groups.state import GroupStateCache, group_state, reported_target
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import ASSIGNOR
-from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetsPartition
+from flyq.metadata.image.group_image import GroupState, MemberState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
@@ -45,41 +46,31 @@ SHOWN_OFFSETS = 20_000
 """Members' partitions and committed offsets of one answer; beyond it the groups that follow are refused."""
 
 
-def state_of(group: GroupState) -> str:
-    """`stable`, `rebalancing` (a member has nothing yet though others have, or has left for a while), or `empty`."""
-    if not len(group.members):
-        return "empty"
-    if group.classic is not None:
-        return "stable" if group.classic.phase == "stable" else "rebalancing"
-    waiting = any(member.away or not member.assigned for member in group.members.values())
-    return "rebalancing" if waiting and not len(group.owners) else "stable"
-
-
 class ListGroupsHandler:
     """Answers at once, from the image. `sees`: may who asks know of the group?"""
 
     def __init__(self, context: ClusterContext, sees: Callable[[Peer, ResourceKind, str], bool]) -> None:
         self._context = context
         self._sees = sees
+        self._states = GroupStateCache()
 
     def __call__(self, request: ServiceRequest) -> Reply:
         """A page, in the order of ids."""
         message = cast(ListGroupsRequest, request.message)
-        groups = self._context.image().groups
-        if groups is None:
+        image = self._context.image()
+        if (groups := image.groups) is None:
             return Reply(ListGroupsResponse())
         ids = sorted(g for partition in groups.partitions for g in partition.groups if g > message.after)
         visible = (g for g in ids if self._sees(request.peer, ResourceKind.GROUP, resource_name(g)))
         seen = list(islice(visible, PAGE_GROUPS + 1))
-        page = [_listing(groups, group_id) for group_id in seen[:PAGE_GROUPS]]
+        page = [self._listing(image, groups.partition_of(group_id), group_id) for group_id in seen[:PAGE_GROUPS]]
         return Reply(ListGroupsResponse(page, len(seen) > PAGE_GROUPS))
 
-
-def _listing(groups: GroupsImage, group_id: bytes) -> GroupListing:
-    partition = groups.partition_of(group_id)
-    group = partition.groups[group_id]
-    coordinator = -1 if partition.coordinator is None else partition.coordinator
-    return GroupListing(group_id, state_of(group), len(group.members), len(group.offsets), coordinator, group.classic)
+    def _listing(self, image: MetadataImage, partition: OffsetsPartition, group_id: bytes) -> GroupListing:
+        group = partition.groups[group_id]
+        state = self._states.get(image, group_id, group)
+        coordinator = -1 if partition.coordinator is None else partition.coordinator
+        return GroupListing(group_id, state, len(group.members), len(group.offsets), coordinator, group.classic)
 
 
 class DescribeGroupsHandler:
@@ -100,8 +91,8 @@ class DescribeGroupsHandler:
             if groups is None or group is None:
                 found.append(GroupInfo(group=group_id, **error_fields(_unknown(group_id))))
                 continue
-            members = [_member(image, group.classic, m, message.protocol_data) for m in group.members.values()]
-            found.append(_described(groups.partition_of(group_id), group_id, group, members))
+            members = _members(image, group, message.protocol_data)
+            found.append(_described(image, groups.partition_of(group_id), group_id, members))
             left -= len(group.offsets) + sum(len(member.assigned) for member in members)
             if left < 0:
                 break
@@ -110,6 +101,15 @@ class DescribeGroupsHandler:
 
 def _unknown(group_id: bytes) -> UnknownGroup:
     return UnknownGroup(f"there is no group {group_text(group_id):.300}: it has neither members nor committed offsets")
+
+
+def _members(image: MetadataImage, group: GroupState, protocol_data: bool) -> list[MemberInfo]:
+    members = [_member(image, group.classic, member, protocol_data) for member in group.members.values()]
+    if protocol_data and members and group.classic is None:
+        target = reported_target(image, group) or {}
+        for member in members:
+            member.target = sorted(target.get(member.member, ()))
+    return members
 
 
 def _member(image: MetadataImage, classic: Generation | None, member: MemberState, protocol_data: bool) -> MemberInfo:
@@ -139,10 +139,13 @@ def _member(image: MetadataImage, classic: Generation | None, member: MemberStat
     return info
 
 
-def _described(partition: OffsetsPartition, group_id: bytes, group: GroupState, members: list[MemberInfo]) -> GroupInfo:
+def _described(
+    image: MetadataImage, partition: OffsetsPartition, group_id: bytes, members: list[MemberInfo]
+) -> GroupInfo:
+    group = partition.groups[group_id]
     return GroupInfo(
         group=group_id,
-        state=state_of(group),
+        state=group_state(image, group),
         coordinator=-1 if partition.coordinator is None else partition.coordinator,
         leader_epoch=partition.leader_epoch,
         configs=dict(group.configs),

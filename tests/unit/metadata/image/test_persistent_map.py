@@ -27,6 +27,7 @@ def test_a_map_is_a_dictionary_and_earlier_ones_stay(changes: list[dict[int, int
         history.append((made, dict(model)))
     for one, expected in history:
         assert len(one) == len(expected)
+        assert one.changed_keys(made) == {key for key in {*expected, *model} if expected.get(key) is not model.get(key)}
         assert dict(one.items()) == expected
         assert sorted(one) == sorted(expected)
         assert sorted(one.values()) == sorted(expected.values())

@@ -1,0 +1,54 @@
+"""The state of a group as every API, metric and tool reports it: `empty`, `rebalancing` or `stable`."""
+
+from __future__ import annotations
+
+from flyq.groups.assignors import Assignment
+from flyq.groups.target import assignor_of, partition_counts, stored_target
+from flyq.metadata.image.group_image import GroupState
+from flyq.metadata.image.image import MetadataImage
+
+MAX_CACHED_GROUPS = 10_000
+
+
+def group_state(image: MetadataImage, group: GroupState) -> str:
+    """A group is stable when every member is present and has exactly its target assignment."""
+    if not len(group.members):
+        return "empty"
+    if group.classic is not None:
+        return "stable" if group.classic.phase == "stable" else "rebalancing"
+    if any(member.away for member in group.members.values()) or (target := reported_target(image, group)) is None:
+        return "rebalancing"
+    reached = all(member.assigned.keys() == target.get(key, set()) for key, member in group.members.items())
+    return "stable" if reached else "rebalancing"
+
+
+def reported_target(image: MetadataImage, group: GroupState) -> Assignment | None:
+    """Return the target assignment, or None if the group's assignor fails."""
+    try:
+        return stored_target(image, group)
+    except Exception:  # a faulty plugin must not break the listing of other groups; the coordinator logs its error
+        return None
+
+
+class GroupStateCache:
+    """Lets listings and scrapes skip the assignor of each group whose members and topics are unchanged."""
+
+    def __init__(self) -> None:
+        self._states: dict[bytes, tuple[object, str]] = {}
+
+    def get(self, image: MetadataImage, group_id: bytes, group: GroupState) -> str:
+        """Return `group_state`."""
+        cached = self._states.pop(group_id, None)
+        if not len(group.members) or group.classic is not None:
+            return group_state(image, group)
+        members = list(group.members.values())
+        topics = set().union(*{member.topics for member in members})
+        # A join or a new assignment raises the highest epoch, and a departure lowers the number of present members.
+        version = (len(members), sum(member.away for member in members), max(member.epoch for member in members))
+        inputs = (version, assignor_of(group.configs), partition_counts(image, topics))
+        if cached is None or cached[0] != inputs:
+            cached = inputs, group_state(image, group)
+        self._states[group_id] = cached
+        if len(self._states) > MAX_CACHED_GROUPS:
+            del self._states[next(iter(self._states))]  # least recently used
+        return cached[1]

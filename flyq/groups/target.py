@@ -1,0 +1,53 @@
+"""Computes a group's target assignment (O4)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from flyq.groups.assignors import ASSIGNORS, Assignment, Candidate
+from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
+from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import InvalidConfig
+from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
+
+
+def compute_target(
+    image: MetadataImage, configs: Mapping[str, str], subscribers: Sequence[tuple[MemberState, tuple[str, ...]]]
+) -> Assignment:
+    """Run the group's assignor on (member, topic names) pairs. Topics that do not exist are ignored."""
+    topics = {names: partition_counts(image, names) for names in dict.fromkeys(names for _, names in subscribers)}
+    topic_ids = {names: frozenset(counts) for names, counts in topics.items()}
+    candidates = [
+        Candidate(member.member_id, member.instance or member.member_id, topic_ids[names], member.assigned)
+        for member, names in subscribers
+    ]
+    counts = {topic_id: count for found in topics.values() for topic_id, count in found.items()}
+    target = ASSIGNORS.get(assignor_of(configs))(candidates, counts)
+    return {member: _bounded(keys) for member, keys in target.items()}
+
+
+def stored_target(image: MetadataImage, group: GroupState) -> Assignment:
+    """Compute the target from the metadata alone, which any broker can do."""
+    return compute_target(image, group.configs, [(member, member.topics) for member in group.members.values()])
+
+
+def partition_counts(image: MetadataImage, names: Iterable[str]) -> dict[int, int]:
+    """Return the number of partitions by topic id, for the topics that exist."""
+    found = (image.topic(name) for name in names)
+    return {topic.topic_id: len(topic.partitions) for topic in found if topic is not None}
+
+
+def assignor_of(configs: Mapping[str, str]) -> str:
+    """Return the group's assignor, or the default one if this broker lacks the plugin."""
+    name = configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
+    try:
+        ASSIGNORS.get(name)
+    except InvalidConfig:
+        return DEFAULT_ASSIGNOR
+    return name
+
+
+def _bounded(keys: set[PartitionKey]) -> set[PartitionKey]:
+    """Partitions that do not fit in a heartbeat stay without an owner."""
+    return keys if len(keys) <= MAX_ASSIGNED_PARTITIONS else set(sorted(keys)[:MAX_ASSIGNED_PARTITIONS])
