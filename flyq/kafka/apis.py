@@ -15,14 +15,23 @@ from flyq.kafka.handlers import (
     list_offsets,
     metadata,
     produce,
+    quorum,
     quotas,
     reassignments,
+    replicas,
     sasl,
     topics,
     users,
 )
 from flyq.kafka.session import Call
-from flyq.kafka.tables.handshake import ApiVersion, ApiVersionsRequest, ApiVersionsResponse
+from flyq.kafka.tables.handshake import (
+    ApiVersion,
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    FinalizedFeature,
+    SupportedFeature,
+)
+from flyq.model.feature_levels import HIGHEST_LEVEL
 
 _FAMILIES: tuple[tuple[Api, ...], ...] = (
     group_admin.APIS,
@@ -32,7 +41,9 @@ _FAMILIES: tuple[tuple[Api, ...], ...] = (
     fetch.APIS,
     list_offsets.APIS,
     metadata.APIS,
+    quorum.APIS,
     reassignments.APIS,
+    replicas.APIS,
     sasl.APIS,
     topics.APIS,
     configs.APIS,
@@ -48,7 +59,13 @@ def supported_versions(error: Code) -> ApiVersionsResponse:
 
 
 def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
-    return supported_versions(Code.NONE)
+    """Version 1 of Kafka's `group.version` means that KIP-848 is enabled."""
+    response, level = supported_versions(Code.NONE), call.broker.image.feature_level
+    features = (("flyq.feature.level", HIGHEST_LEVEL, level), ("group.version", 1, 1))
+    response.supported_features = [SupportedFeature(name, 1, highest) for name, highest, _ in features]
+    response.finalized_features = [FinalizedFeature(name, active, active) for name, _, active in features]
+    response.finalized_features_epoch = level  # it rises with every change of a finalized feature
+    return response
 
 
 API_VERSIONS = api(

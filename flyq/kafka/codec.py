@@ -20,6 +20,7 @@ from flyq.model.errors import MalformedFrame
 
 Int8 = Annotated[int, "b"]
 Int16 = Annotated[int, "h"]
+UInt16 = Annotated[int, "H"]
 Int32 = Annotated[int, "i"]
 Int64 = Annotated[int, "q"]
 Uuid = Annotated[bytes, "16s"]

@@ -6,11 +6,12 @@ from collections.abc import Mapping
 
 from flyq.kafka.tables.configs import ConfigEntry, Synonym
 from flyq.metadata.image.group_configs import HEARTBEAT_MS, SESSION_MS
+from flyq.model.broker_config import BROKER_CONFIG_KEYS
 from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, LONG_MAX
 from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS
 
-TOPIC, BROKER, GROUP = 2, 4, 32
+TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Resource types."""
 
 _BROKER_NAMES = {
@@ -41,10 +42,10 @@ LISTS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "vali
     key for key in KAFKA_ONLY_KEYS if key.endswith(".replicas")
 }
 
-_SOURCES = {"topic": 1, "cluster": 3, "broker": 4, "default": 5, "group": 8}
+_SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "group": 8}
 _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LISTS, _LIST)
-_LONG_SUFFIXES = (".ms", ".messages", "retention.bytes", "unflushed.bytes")
+_LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
 _NEVER = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
 _KAFKA_DEFAULTS = {key: ConfigValue(known.default, "default") for key, known in KAFKA_ONLY_KEYS.items()}
 

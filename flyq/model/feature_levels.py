@@ -26,6 +26,8 @@ UNDERSCORE_TOPICS_LEVEL = 6
 """Topics whose names start with two underscores."""
 RECORD_SETTINGS_LEVEL = 6
 """The topic settings for compression and timestamps."""
+BROKER_CONFIG_LEVEL = 6
+"""Replication throttles that are set per broker."""
 
 HIGHEST_LEVEL = 6
 """The highest level that this version supports."""

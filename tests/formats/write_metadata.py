@@ -13,6 +13,7 @@ from flyq.metadata.commands.commands import (
     AcknowledgeLoss,
     AddPartitions,
     AllocateProducerIds,
+    AlterBrokerConfigs,
     AlterClusterConfigs,
     AlterIsr,
     AlterTopicConfigs,
@@ -241,6 +242,7 @@ def journal(base: tuple[int, int], groups: list[list[Entry]]) -> bytes:
 
 LEVEL_6_COMMANDS: dict[str, Command] = {
     "set_disk_state": SetDiskState(1, 7, full=True, stalled=False),
+    "alter_broker_configs": AlterBrokerConfigs(1, {"leader.replication.throttled.rate": "1000"}, ["other"]),
     "acknowledge_loss": AcknowledgeLoss(2, 1, 3),
     "rewind_offsets": RewindOffsets(2, 1, 3, [Rewind(b"billing", 9, 40)]),
 }
@@ -255,6 +257,13 @@ def disk_state_machine() -> MetadataMachine:
     return made
 
 
+def throttled_machine() -> MetadataMachine:
+    """The same broker with a replication throttle."""
+    made = disk_state_machine()
+    made.apply(4, encode_command(LEVEL_6_COMMANDS["alter_broker_configs"])).reply.unwrap()
+    return made
+
+
 def files() -> dict[str, bytes]:
     """Name to bytes of every golden file."""
     found = {f"command_{name}": encode_command(command) for name, command in COMMANDS.items()}
@@ -263,6 +272,7 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in SECURITY_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_6_COMMANDS.items()}
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()
+    found["metadata_snapshot_v6_throttled"] = throttled_machine().snapshot()
     found["metadata_snapshot_v4"] = security_machine().snapshot()
     found["metadata_snapshot_v3"] = groups_machine().snapshot()
     # metadata_snapshot.bin, of version 1, was written by an older encoder

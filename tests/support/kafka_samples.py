@@ -7,9 +7,18 @@ from typing import Any
 
 from flyq.kafka.api import Api
 from flyq.kafka.codec import Message, fields
-from flyq.kafka.handlers import acls, cluster, configs, quotas, topics, users
+from flyq.kafka.handlers import acls, cluster, configs, quorum, quotas, replicas, topics, users
 
-ADMIN_APIS = (*topics.APIS, *configs.APIS, *cluster.APIS, *acls.APIS, *users.APIS, *quotas.APIS)
+ADMIN_APIS = (
+    *topics.APIS,
+    *configs.APIS,
+    *cluster.APIS,
+    *quorum.APIS,
+    *replicas.APIS,
+    *acls.APIS,
+    *users.APIS,
+    *quotas.APIS,
+)
 
 
 def served_versions(api: Api) -> range:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from flyq.metadata.commands.commands import (
+    AlterBrokerConfigs,
     AlterClusterConfigs,
     AlterIsr,
     AlterTopicConfigs,
@@ -26,6 +27,7 @@ from flyq.model.errors import FlyqError, StorageFull
 from flyq.raft.interfaces import Applied, Consensus
 
 _GOES_ON = (
+    AlterBrokerConfigs,
     AlterClusterConfigs,
     AlterIsr,
     AlterTopicConfigs,

@@ -33,6 +33,7 @@ from flyq.model.errors import (
     NotReady,
     OutcomeUnknown,
     RequestTimedOut,
+    UnsupportedVersion,
 )
 from flyq.model.limits import MAX_COMMAND_BYTES
 from flyq.raft.interfaces import Applied, AppliedCallback, Consensus, RestoredCallback
@@ -208,6 +209,21 @@ class ClusterConsensus:
             raise NotAvailable("the controller did not respond in time; nothing was done") from None
         await self._wait.until(index, deadline)
         return self.applied_index()
+
+    async def query(self, method: Method, respond: Callable[[], bytes]) -> bytes:
+        """Make a read-only call to the leader, which may be this broker. Raises `NotAvailable` without a leader."""
+        deadline = _deadline(None)
+
+        async def here() -> bytes:
+            return respond()
+
+        async def there(leader: int) -> bytes:
+            try:
+                return (await self._peers.call(leader, method, _ASK, timeout=PATIENCE_SECONDS))[0]
+            except UnsupportedVersion:
+                raise UnsupportedVersion(f"the controller, broker {leader}, must be upgraded first") from None
+
+        return await self._ask(here, there, deadline, (*_NOTHING_DONE, *_NOT_KNOWN))
 
     async def _ask(
         self,

@@ -108,7 +108,7 @@ class ClusterControlPlane(ControlPlane):
         self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
         self.consensus = self._consensus
         self._metadata_check = self._new_metadata_check()
-        self.raft = NodeRaft(self._node, self.differing_brokers)
+        raft = self.raft = NodeRaft(self._node, self.differing_brokers, self._consensus.query)
         self.frames = parts.network
         self.calls = parts.network
         self.bounded = self._consensus.within
@@ -125,6 +125,7 @@ class ClusterControlPlane(ControlPlane):
         self._dispatcher.serve(Method.PROPOSE, self._consensus.answer_propose)
         self._dispatcher.serve(Method.BARRIER, self._consensus.answer_barrier)
         self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
+        self._dispatcher.serve(Method.DESCRIBE_QUORUM, raft.respond_quorum)
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False

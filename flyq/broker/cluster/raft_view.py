@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+import msgspec
+
+from flyq.host.filesystem import Buffer
+from flyq.model import cbor
 from flyq.model.errors import InvalidRequest, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
 from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
+from flyq.model.messages.kafka_cluster import DescribeQuorumResponse, QuorumMember
 from flyq.raft.interfaces import Consensus
-from flyq.raft.machine_types import Role
+from flyq.raft.machine_types import MS, Role
+from flyq.replica.peers.calls import Method
 
 if TYPE_CHECKING:
     from flyq.raft.core.machine import Machine
@@ -29,6 +35,10 @@ class RaftView(Protocol):
 
     def describe(self) -> DescribeRaftResponse:
         """As it is now. Raises `NotReady` while the node starts."""
+        ...
+
+    async def quorum(self) -> DescribeQuorumResponse:
+        """Ask the leader for every member's progress. Raises `NotAvailable`."""
         ...
 
     @property
@@ -71,6 +81,10 @@ class SingleRaft:
             voters=[VoterInfo(node, applied)],
         )
 
+    async def quorum(self) -> DescribeQuorumResponse:
+        node, applied = self._consensus.node_id, self._consensus.applied_index()
+        return DescribeQuorumResponse(node, 1, applied, [QuorumMember(node, applied, 0, 0)])
+
     @property
     def voters(self) -> tuple[int, ...]:
         return (self._consensus.node_id,)
@@ -92,11 +106,20 @@ class SingleRaft:
         return self.heir(target)
 
 
-class NodeRaft:
-    """A node of a cluster."""
+async def _query_locally(method: Method, respond: Callable[[], bytes]) -> bytes:
+    return respond()
 
-    def __init__(self, node: ClusterNode, differing: Callable[[], Iterable[int]] = tuple) -> None:
-        self._node, self._differing = node, differing
+
+class NodeRaft:
+    """A node of a cluster. `query` calls the leader; see `ClusterConsensus.query`."""
+
+    def __init__(
+        self,
+        node: ClusterNode,
+        differing: Callable[[], Iterable[int]] = tuple,
+        query: Callable[[Method, Callable[[], bytes]], Awaitable[bytes]] = _query_locally,
+    ) -> None:
+        self._node, self._differing, self._query = node, differing, query
 
     def _machine(self) -> Machine:
         return self._node.driver.engine.machine
@@ -124,6 +147,31 @@ class NodeRaft:
             observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
             differs_from=list(self._differing()),
         )
+
+    async def quorum(self) -> DescribeQuorumResponse:
+        body = await self._query(Method.DESCRIBE_QUORUM, self._encoded_quorum)
+        try:
+            return msgspec.convert(cbor.decode(body), DescribeQuorumResponse)
+        except msgspec.ValidationError as error:
+            raise NotAvailable(f"the controller's response is malformed: {error}") from None
+
+    async def respond_quorum(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+        """DESCRIBE_QUORUM. Raises `NotLeader`."""
+        return self._encoded_quorum(), ()
+
+    def _encoded_quorum(self) -> bytes:
+        machine, now, voters = self._machine(), self._node.driver.engine.now(), self.voters
+        if machine.role is not Role.LEADER:
+            raise NotLeader(f"broker {machine.id} does not lead Raft")
+        members = {machine.id: QuorumMember(machine.id, machine.log.last_index, 0, 0)}
+        for node, progress in machine.followers.items():
+            ages = (-1 if at is None else (now - at) // MS for at in (progress.responded_at, progress.caught_up_at))
+            members[node] = QuorumMember(node, -1 if progress.responded_at is None else progress.match, *ages)
+        observers = [members[node] for node in sorted(members) if node not in voters]
+        quorum = DescribeQuorumResponse(
+            machine.id, machine.term, machine.commit, [*map(members.__getitem__, voters)], observers
+        )
+        return cbor.encode(msgspec.to_builtins(quorum))
 
     @property
     def voters(self) -> tuple[int, ...]:

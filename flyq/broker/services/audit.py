@@ -34,6 +34,12 @@ PARTITIONS = AuditPolicy(lambda message, image: [_partition(ref, image) for ref 
 GROUP = AuditPolicy(lambda message, image: [group_text(message.group)])
 GROUPS = AuditPolicy(lambda message, image: map(group_text, message.groups))
 CONFIGS = AuditPolicy(lambda message, image: _settings(message.set_configs, message.remove_configs))
+BROKER_CONFIGS = AuditPolicy(
+    lambda message, image: [
+        "all brokers" if message.broker_id < 0 else f"broker {message.broker_id}",
+        *_settings(message.set_configs, message.remove_configs),
+    ]
+)
 USERS = AuditPolicy(lambda message, image: [f"{item.change} {item.name}" for item in message.users])
 TOKENS = AuditPolicy(
     lambda message, image: [f"{item.change} {item.token_id} of {item.user}" for item in message.tokens]

@@ -9,9 +9,11 @@ from typing import NamedTuple
 from flyq.broker.services import audit, groups, quotas
 from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, partitions, restore, topics
 from flyq.broker.services.admin import groups as group_admin
+from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
 from flyq.broker.services.admin.brokers import AlterBrokerHandler
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
+from flyq.broker.services.admin.replicas import ReplicaHandlers
 from flyq.broker.services.admin.resource_configs import DescribeResourceConfigsHandler
 from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
@@ -34,6 +36,7 @@ from flyq.model.messages import group as g
 from flyq.model.messages import history as h
 from flyq.model.messages import index as i
 from flyq.model.messages import kafka_admin as ka
+from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
@@ -351,6 +354,30 @@ _DECLARED = (
         acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
     ),
     # Administration by Kafka clients
+    ServiceOperation(
+        "alter_broker_configs", kc.AlterBrokerConfigsRequest, m.Result, lambda d: BrokerConfigHandlers(d.cluster).alter,
+        acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.BROKER_CONFIGS,
+    ),
+    ServiceOperation(
+        "list_config_resources", kc.ListConfigResourcesRequest, kc.ListConfigResourcesResponse,
+        lambda d: BrokerConfigHandlers(d.cluster).list_resources,
+        acl.on_cluster(Operation.DESCRIBE_CONFIGS), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_quorum", kc.DescribeQuorumRequest, kc.DescribeQuorumResponse,
+        lambda d: cluster.DescribeQuorumHandler(d.cluster),
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_producers", kc.DescribeProducersRequest, kc.DescribeProducersResponse,
+        lambda d: ReplicaHandlers(d.logs).producers,
+        acl.DESCRIBE_PRODUCERS, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_replica_log_dirs", kc.CheckReplicasRequest, kc.CheckReplicasResponse,
+        lambda d: ReplicaHandlers(d.logs).check,
+        acl.on_cluster(Operation.ALTER), quotas.RATES, audit.DENIALS_ONLY,
+    ),
     ServiceOperation(
         "describe_resource_configs", ka.DescribeResourceConfigsRequest, ka.DescribeResourceConfigsResponse,
         lambda d: DescribeResourceConfigsHandler(d.cluster),

@@ -1,21 +1,34 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs, for topics, brokers and groups."""
+"""DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources, for topics, brokers and groups."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 
 from flyq.kafka.api import api
-from flyq.kafka.config_names import BROKER, FLYQ_KEYS, GROUP, KAFKA_NAMES, LISTS, TOPIC, config_entries
+from flyq.kafka.config_names import (
+    BROKER,
+    BROKER_LOGGER,
+    CLIENT_METRICS,
+    FLYQ_KEYS,
+    GROUP,
+    KAFKA_NAMES,
+    LISTS,
+    TOPIC,
+    config_entries,
+)
 from flyq.kafka.errors import Code, Overrides
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, RETRY, duplicates, in_chunks, report
 from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
-from flyq.model.limits import DEFAULT_REPLICATION_FACTOR
+from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, FOLLOWER_REPLICAS, LEADER_REPLICAS
+from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_CONFIG_VALUE
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import kafka_admin as ka
+from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages.offset import GroupResult
 from flyq.model.security import CLUSTER, ResourceKind
 from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
@@ -37,7 +50,9 @@ def _resource(call: Call, resource_type: int, name: str) -> ka.ConfigResource:
         raise e.InvalidRequest(f"this is broker {call.broker.broker_id}, not {name[:100]!r}")
     if resource_type == GROUP and not 0 < len(name) <= 255:
         raise e.InvalidRequest("a group id must have 1 to 255 bytes")
-    return ka.ConfigResource(_KINDS[resource_type], CLUSTER if resource_type == BROKER else name)
+    if resource_type == BROKER:
+        return kc.BrokerResource(ResourceKind.CLUSTER, CLUSTER, int(name) if name else ALL_BROKERS)
+    return ka.ConfigResource(_KINDS[resource_type], name)
 
 
 async def _read(call: Call, resources: list[ka.ConfigResource]) -> list[ka.ResourceConfigs]:
@@ -116,27 +131,41 @@ async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: 
 
 async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: bool) -> None:
     kind, name = wanted.resource_type, wanted.resource_name
-    if kind == BROKER and name:
-        # Deleting succeeds, as nothing is set: kafka-reassign-partitions always clears its throttles.
-        if any(change.config_operation != _DELETE for change in wanted.configs):
-            raise e.InvalidConfig("a single broker's settings cannot be altered; alter the default for all brokers")
-        await _current(call, _resource(call, kind, ""))
-        return
     resource = _resource(call, kind, name)
     changes = [change for change in wanted.configs if not _deletes_unknown_key(kind, change)]
     reads = not changes or any(change.config_operation > _DELETE for change in changes)
     values, removed = _changes(kind, changes, await _current(call, resource) if reads else {})
     if replace:
-        removed += [key for key in KAFKA_NAMES[kind] if key not in values and key not in removed]
+        known = (*KAFKA_NAMES[kind], *(BROKER_CONFIG_KEYS if kind == BROKER else ()))
+        removed += [key for key in known if key not in values and key not in removed]
     if not values and not removed:
         return
-    if kind == TOPIC:
+    if isinstance(resource, kc.BrokerResource):
+        await _alter_brokers(call, resource.broker_id, values, removed, dry_run)
+    elif kind == TOPIC:
+        values |= _shortened_replica_lists(values)
         message = m.AlterTopicsRequest([ka.KafkaAlteration(name, values, removed)], validate_only=dry_run)
         _check((await call.run(message, m.TopicsResponse)).topics[0])
-    elif kind == GROUP:
-        await call.run(ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult)
     else:
-        await call.run(c.AlterConfigsRequest(values, removed, validate_only=dry_run), c.AlterConfigsResponse)
+        await call.run(ka.AlterGroupConfigsRequest(name.encode(), values, removed, validate_only=dry_run), GroupResult)
+
+
+async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
+    """Throttles and the defaults for topics are separate commands, so both are validated before either is proposed."""
+    keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
+    throttles = {key: values[key] for key in values if key in keys}, [key for key in removed if key in keys]
+    defaults = {key: values[key] for key in values if key not in keys}, [key for key in removed if key not in keys]
+    for only_validate in (True, False) if keys and any(defaults) and not dry_run else (dry_run,):
+        if keys:
+            await call.run(kc.AlterBrokerConfigsRequest(broker_id, *throttles, only_validate), m.Result)
+        if any(defaults):
+            await call.run(c.AlterConfigsRequest(*defaults, validate_only=only_validate), c.AlterConfigsResponse)
+
+
+def _shortened_replica_lists(values: dict[str, str]) -> dict[str, str]:
+    """A list of throttled replicas that is too long to store becomes `*`, which includes them all."""
+    lists = (key for key in (LEADER_REPLICAS, FOLLOWER_REPLICAS) if len(values.get(key, "")) > MAX_CONFIG_VALUE)
+    return {key: "*" for key in lists if re.fullmatch(r"[0-9:, ]+", values[key])}
 
 
 def _deletes_unknown_key(kind: int, change: t.ConfigChange) -> bool:
@@ -184,8 +213,24 @@ def _items(text: str) -> dict[str, None]:
     return dict.fromkeys(filter(None, map(str.strip, text.split(","))))
 
 
+async def list_resources(call: Call, request: t.ListConfigResourcesRequest) -> t.ListConfigResourcesResponse:
+    """FlyQ has no loggers or client metrics subscriptions to configure, so those types list nothing."""
+    types = sorted(set(request.resource_types or _KINDS))
+    kinds = {code: _KINDS[code] for code in types if code in _KINDS}
+    found = await call.run(kc.ListConfigResourcesRequest([*kinds.values()]), kc.ListConfigResourcesResponse)
+    if set(types) - {*_KINDS, BROKER_LOGGER, CLIENT_METRICS}:
+        return t.ListConfigResourcesResponse(0, Code.UNSUPPORTED_VERSION)
+    resources = [t.ListedResource(name, code) for code, kind in kinds.items() for name in found.names[kind]]
+    return t.ListConfigResourcesResponse(0, Code.NONE, resources)
+
+
 APIS = (
     api(32, "DescribeConfigs", (1, 4), 4, t.DescribeConfigsRequest, t.DescribeConfigsResponse, describe, large=True),
-    api(33, "AlterConfigs", (0, 1), None, t.AlterConfigsRequest, t.AlterConfigsResponse, replace_all),
+    api(33, "AlterConfigs", (0, 2), 2, t.AlterConfigsRequest, t.AlterConfigsResponse, replace_all),
     api(44, "IncrementalAlterConfigs", (0, 1), 1, t.IncrementalAlterConfigsRequest, t.AlterConfigsResponse, alter),
-)
+    # Version 0 lists only client metrics subscriptions.
+    api(
+        74, "ListConfigResources", (1, 1), 0,
+        t.ListConfigResourcesRequest, t.ListConfigResourcesResponse, list_resources, errors=CLUSTER_ERRORS, large=True,
+    ),
+)  # fmt: skip

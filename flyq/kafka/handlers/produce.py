@@ -202,7 +202,7 @@ APIS = (
     # Versions 0 to 2 are advertised because old librdkafka does not compress without them.
     Api(0, "Produce", (0, 11), 9, t.ProduceRequest, t.ProduceResponse, produce, pipelined=True),
     api(
-        22, "InitProducerId", (0, 4), 2, t.InitProducerIdRequest, t.InitProducerIdResponse, init_producer_id,
+        22, "InitProducerId", (0, 5), 2, t.InitProducerIdRequest, t.InitProducerIdResponse, init_producer_id,
         errors={e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED},
     ),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
+"""DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
 from __future__ import annotations
 
@@ -93,3 +93,18 @@ class ResourceChanges(Message):
 class IncrementalAlterConfigsRequest(Message):
     resources: Sequence[ResourceChanges] = ()
     validate_only: bool = False
+
+
+class ListConfigResourcesRequest(Message):
+    resource_types: Sequence[Int8] = ()
+
+
+class ListedResource(Message):
+    resource_name: str = ""
+    resource_type: Int8 = 0
+
+
+class ListConfigResourcesResponse(Message):
+    throttle_time_ms: Int32 = 0
+    error_code: Int16 = 0
+    config_resources: Sequence[ListedResource] = ()

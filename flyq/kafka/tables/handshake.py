@@ -19,10 +19,25 @@ class ApiVersion(Message):
     max_version: Int16 = 0
 
 
+class SupportedFeature(Message):
+    name: str = ""
+    min_version: Int16 = 0
+    max_version: Int16 = 0
+
+
+class FinalizedFeature(Message):
+    name: str = ""
+    max_version_level: Int16 = 0
+    min_version_level: Int16 = 0
+
+
 class ApiVersionsResponse(Message):
     error_code: Int16 = 0
     api_keys: Sequence[ApiVersion] = ()
     throttle_time_ms: Annotated[Int32, V(1)] = 0
+    supported_features: Annotated[Sequence[SupportedFeature], V(3, tag=0)] = ()
+    finalized_features_epoch: Annotated[Int64, V(3, tag=1)] = -1
+    finalized_features: Annotated[Sequence[FinalizedFeature], V(3, tag=2)] = ()
 
 
 class SaslHandshakeRequest(Message):

@@ -249,6 +249,14 @@ class AlterClusterConfigs(msgspec.Struct, frozen=True, tag="alter-cluster-config
     expected: Annotated[dict[ConfigName, ConfigValue | None], Meta(max_length=200)] | None = None
 
 
+class AlterBrokerConfigs(msgspec.Struct, frozen=True, tag="alter-broker-configs", forbid_unknown_fields=True):
+    """A8: the replication throttles of a broker, or with -1 the defaults for all. Needs feature level 6."""
+
+    broker_id: Annotated[int, Meta(ge=-1, le=MAX_BROKER_ID)]
+    set: Configs = {}
+    remove: Annotated[list[ConfigName], Meta(max_length=200)] = []
+
+
 class AllocateProducerIds(msgspec.Struct, frozen=True, tag="allocate-producer-ids", forbid_unknown_fields=True):
     """M6: a block of `count` ids for a broker to give out."""
 
@@ -289,6 +297,7 @@ Command: TypeAlias = (
     | ElectPreferred
     | ReassignPartitions
     | AlterClusterConfigs
+    | AlterBrokerConfigs
     | AllocateProducerIds
     | BumpProducerEpoch
     | SetFeatureLevel

@@ -1,4 +1,4 @@
-"""Handlers for producer ids (M6) and cluster-wide configuration (M5)."""
+"""Handlers for producer ids (M6), cluster-wide configuration (M5) and broker settings (A8)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from flyq.metadata.commands.commands import (
     MAX_ID,
     MAX_PRODUCER_EPOCH,
     AllocateProducerIds,
+    AlterBrokerConfigs,
     AlterClusterConfigs,
     BumpProducerEpoch,
 )
@@ -15,8 +16,10 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import altered_configs
 from flyq.metadata.controller.decision import Decision, apply_min_insync
 from flyq.metadata.image.image import MetadataImage, ProducerIds
-from flyq.metadata.image.records import ClusterConfigsChanged, ProducerIdsChanged, Record
-from flyq.model.errors import InvalidRequest
+from flyq.metadata.image.records import BrokerConfigsChanged, ClusterConfigsChanged, ProducerIdsChanged, Record
+from flyq.model.broker_config import ALL_BROKERS, checked_broker_configs
+from flyq.model.errors import InvalidRequest, UnknownBroker
+from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
 
 MAX_REMEMBERED_EPOCHS = 10_000
 """Producers whose epoch was raised; a raise of a forgotten one gives a new id, which is as good."""
@@ -72,3 +75,16 @@ def alter_cluster_configs(image: MetadataImage, index: int, command: AlterCluste
     for topic in image.topics_by_id.values():
         records += apply_min_insync(image, topic, {**configs, **topic.configs})
     return tuple(records), Reply({"configs": configs})
+
+
+def alter_broker_configs(image: MetadataImage, index: int, command: AlterBrokerConfigs) -> Decision:
+    """Remove keys, then set keys. Removing a key that is not set is no error."""
+    if image.feature_level < BROKER_CONFIG_LEVEL:
+        raise InvalidRequest(f"broker settings need feature level {BROKER_CONFIG_LEVEL}; upgrade all brokers first")
+    if command.broker_id != ALL_BROKERS and command.broker_id not in image.brokers:
+        raise UnknownBroker(f"there is no broker {command.broker_id}")
+    present = image.broker_configs.get(command.broker_id, {})
+    kept = {key: value for key, value in present.items() if key not in command.remove}
+    configs = dict(sorted((kept | checked_broker_configs(command.set)).items()))
+    changed = configs != present
+    return (BrokerConfigsChanged(command.broker_id, configs),) if changed else (), Reply({"changed": changed})

@@ -52,6 +52,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.ElectPreferred: partitions.elect_preferred,
         commands.ReassignPartitions: reassignments.reassign_partitions,
         commands.AlterClusterConfigs: cluster.alter_cluster_configs,
+        commands.AlterBrokerConfigs: cluster.alter_broker_configs,
         commands.AllocateProducerIds: cluster.allocate_producer_ids,
         commands.BumpProducerEpoch: cluster.bump_producer_epoch,
         group_commands.CreateOffsetsTopic: coordinators.create_offsets_topic,

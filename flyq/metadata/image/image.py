@@ -163,6 +163,7 @@ class MetadataImage:
         groups: GroupsImage | None = None,
         security: SecurityView = NO_SECURITY,
         roster: Roster | None = None,
+        broker_configs: Mapping[int, Mapping[str, str]] = MappingProxyType({}),
     ) -> None:
         self.cluster_id = cluster_id
         self.index = index
@@ -175,6 +176,8 @@ class MetadataImage:
         self.producers = producers or ProducerIds()
         self.feature_level = feature_level
         self.roster = roster or Roster()
+        self.broker_configs = broker_configs
+        """By broker id or `ALL_BROKERS`, without empty entries. The same object as long as none of it changes."""
         self.groups = groups
         """Consumer groups; None before `__consumer_offsets` was created (O5)."""
         self.security = security
@@ -193,6 +196,7 @@ class MetadataImage:
             "groups": self.groups,
             "security": self.security,
             "roster": self.roster,
+            "broker_configs": self.broker_configs,
         }
         return MetadataImage(self.cluster_id, index=index, **(parts | changed))
 
@@ -210,6 +214,7 @@ class MetadataImage:
             and self.groups == other.groups
             and self.security == other.security
             and self.roster == other.roster
+            and self.broker_configs == other.broker_configs
         )
 
     __hash__ = None  # type: ignore[assignment]
@@ -267,7 +272,13 @@ class MetadataImage:
     def with_roster(self, index: int, roster: Roster) -> MetadataImage:
         """This image with another roster, and without the brokers that it removes."""
         brokers = {key: broker for key, broker in self.brokers.items() if key not in roster.removed}
-        return self._but(index, roster=roster, brokers=brokers)
+        configs = {key: values for key, values in self.broker_configs.items() if key not in roster.removed}
+        return self._but(index, roster=roster, brokers=brokers, broker_configs=configs)
+
+    def with_broker_configs(self, index: int, broker_id: int, configs: Mapping[str, str]) -> MetadataImage:
+        """This image with other settings for one broker, or for `ALL_BROKERS`."""
+        changed = {**self.broker_configs, broker_id: configs}
+        return self._but(index, broker_configs={key: values for key, values in changed.items() if values})
 
     def with_topic(self, index: int, topic: TopicState) -> MetadataImage:
         """This image with `topic` added, or in place of the one of its id."""

@@ -126,6 +126,13 @@ class ClusterConfigsChanged(msgspec.Struct, frozen=True):
     configs: dict[str, str]
 
 
+class BrokerConfigsChanged(msgspec.Struct, frozen=True):
+    """These are all settings of a broker, or of `ALL_BROKERS`, now."""
+
+    broker_id: int
+    configs: dict[str, str]
+
+
 class ProducerIdsChanged(msgspec.Struct, frozen=True):
     """Producer ids or epochs were given out (M6)."""
 
@@ -154,6 +161,7 @@ Record: TypeAlias = (
     | TopicCreated
     | TopicRecord
     | ClusterConfigsChanged
+    | BrokerConfigsChanged
     | ProducerIdsChanged
     | FeatureLevelSet
     | SecurityChanged

@@ -10,6 +10,7 @@ import msgspec
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import (
+    BrokerConfigsChanged,
     BrokerFencingChanged,
     BrokerRegistered,
     ClusterConfigsChanged,
@@ -55,6 +56,8 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
         return image.with_roster(index, record.roster)
     if isinstance(record, ClusterConfigsChanged):
         return image.with_configs(index, record.configs)
+    if isinstance(record, BrokerConfigsChanged):
+        return image.with_broker_configs(index, record.broker_id, record.configs)
     if isinstance(record, ProducerIdsChanged):
         return image.with_producers(index, record.producers)
     if isinstance(record, SecurityChanged):

@@ -17,7 +17,7 @@ import msgspec
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.snapshot.group_snapshot import group_fields
 from flyq.metadata.snapshot.security_snapshot import security_fields
-from flyq.metadata.snapshot.snapshot import broker_fields, topic_fields
+from flyq.metadata.snapshot.snapshot import broker_config_fields, broker_fields, topic_fields
 
 _Part: TypeAlias = tuple[tuple[str, object], object, Callable[[], object]]
 """A key, the immutable value, and a function that returns its fields."""
@@ -69,4 +69,5 @@ def _cluster_fields(image: MetadataImage) -> list[object]:
         [broker_fields(broker) for _, broker in sorted(image.brokers.items())],
         [sorted(ids) for ids in (image.roster.added, image.roster.draining, image.roster.removed)],
         [(each.coordinator, each.leader_epoch, each.next_offset) for each in offsets_partitions],
+        *broker_config_fields(image),
     ]

@@ -7,6 +7,7 @@
                  null or [original, target, throttle, started_ms], [[removed broker, leader_epoch] ...]]
     producers = [next_id, [[producer_id, epoch] ...]]
     roster    = [added, draining, removed]; lists of broker ids, after `security`, unless all are empty
+    settings  = [[broker id or -1, configs] ...]; if there are any, after a roster that may then be empty
 
 See `group_snapshot` and `security_snapshot` for the last two fields. A broker or partition omits its last two fields
 if they are empty. Versions 5 and 6 are written at those feature levels, and version 4 before. So that older releases
@@ -92,6 +93,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     groups: GroupsRow | None = None
     security: SecurityRow | None = None
     roster: tuple[frozenset[int], frozenset[int], frozenset[int]] | None = None
+    broker_configs: list[tuple[int, dict[str, str]]] = []
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -105,10 +107,16 @@ def encode_image(image: MetadataImage) -> bytes:
     if image.feature_level >= REASSIGNMENT_LEVEL:
         roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
         version = VERSION if image.feature_level >= DISK_STATE_LEVEL else _WITH_ROSTER
-        return cbor.encode([version, *content, groups, security, *([roster] if any(roster) else [])])
+        optional = [roster, settings] if (settings := broker_config_fields(image)) else [roster] if any(roster) else []
+        return cbor.encode([version, *content, groups, security, *optional])
     if security is not None:
         return cbor.encode([_WITH_SECURITY, *content, groups, security])
     return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
+
+
+def broker_config_fields(image: MetadataImage) -> list[Any]:
+    """The settings of brokers as plain values."""
+    return [[broker_id, dict(image.broker_configs[broker_id])] for broker_id in sorted(image.broker_configs)]
 
 
 def topic_fields(t: TopicState) -> list[Any]:
@@ -177,6 +185,7 @@ def decode_image(data: bytes) -> MetadataImage:
         groups=groups_from(found.groups) if found.groups is not None else None,
         security=security_from(found.security) if found.security is not None else NO_SECURITY,
         roster=Roster(*found.roster) if found.roster else None,
+        broker_configs=dict(found.broker_configs),
     )
 
 

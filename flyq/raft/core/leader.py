@@ -73,6 +73,7 @@ class Leader:
                 self._send_timeout_now(peer)
         elif progress.sender is not None:
             progress.sender.on_reply(response)
+        progress.note_response(now)
 
     def advance_commit(self) -> None:
         """Complete the proposals that the library now commits."""

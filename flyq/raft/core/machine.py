@@ -312,9 +312,13 @@ class Machine:
         """The committed entries from `first` to `last`. Empty if a snapshot to be restored has replaced them."""
         return self.log.slice(first, min(last, self.commit)) if first > self.log.base_index else ()
 
+    @property
+    def followers(self) -> dict[int, Progress]:
+        """The other voters and the connected observers, while this node leads."""
+        return self._leader.progress | self._leader.observers if self._leader else {}
+
     def status(self, now: int | None = None) -> Status:
         """The node's status at `now`, or at the last event."""
-        followers = self._leader.progress | self._leader.observers if self._leader else {}
         return Status(
             node_id=self.id,
             role=self.role,
@@ -326,7 +330,7 @@ class Machine:
             durable=self.durable,
             last_index=self.log.last_index,
             base_index=self.log.base_index,
-            matched={peer: progress.match for peer, progress in followers.items()},
+            matched={peer: progress.match for peer, progress in self.followers.items()},
             pending_proposals=len(self._leader.pending) if self._leader else 0,
             writer_stalled=self._state.writer_stalled,
         )

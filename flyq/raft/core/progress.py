@@ -24,6 +24,10 @@ class Progress:
         self._peer, self._state, self._peers, self._library = peer, state, peers, library
         self.rejoin = False
         self.sender: SnapshotSender | None = None
+        self.responded_at: int | None = None
+        self.caught_up_at: int | None = None
+        """When the follower last had the whole log. These two times are only reported."""
+        self._last_index_at_response = 0
         self._streaming = self._probe_sent = False
         self._unanswered: int | None = 0  # None once the follower has responded or reconnected in this term
         self._sent_commit = 0
@@ -79,6 +83,15 @@ class Progress:
             self._accept(min(max(response.received, response.matched), self._state.log.last_index))
         elif self.sender is None and response.prev_index > self.match:
             self._probe(min(self._library.next[self._peer], response.prev_index, response.hint + 1))
+
+    def note_response(self, now: int) -> None:
+        """Under constant writes, a follower that has what the log held at its last response was caught up then."""
+        last_index = self._state.log.last_index
+        if self.match >= last_index:
+            self.caught_up_at = now
+        elif self.responded_at is not None and self.match >= self._last_index_at_response:
+            self.caught_up_at = self.responded_at
+        self.responded_at, self._last_index_at_response = now, last_index
 
     def _accept(self, received: int) -> None:
         if self.sender is not None and received < self.sender.snapshot.index:

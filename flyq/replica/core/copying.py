@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from weakref import WeakValueDictionary
 
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.throttles import Rates, throttled_replicas
+from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
 from flyq.model.token_bucket import Throttle
 
@@ -21,11 +24,28 @@ class Copying:
     def __init__(self) -> None:
         self.gained_at = float("-inf")
         """When a new replica last reached its lowest lag so far."""
-        self._throttles: WeakValueDictionary[int, Throttle] = WeakValueDictionary()
+        self._throttles: WeakValueDictionary[tuple[object, int], Throttle] = WeakValueDictionary()
+        self._rates: dict[tuple[PartitionId, int], Rates] = {}
+        self._inputs: tuple[object, object] = None, None
 
-    def throttle(self, rate: int) -> Throttle:
-        """Return the throttle shared by all reassignments of `rate` bytes per second."""
-        return self._throttles.setdefault(rate, Throttle(rate, int(rate * BURST_SECONDS)))
+    def update(self, image: MetadataImage, me: int) -> bool:
+        """Apply newer metadata, and return whether Kafka's throttles have changed for this broker."""
+        if image.topics_by_id is self._inputs[0] and image.broker_configs is self._inputs[1]:
+            return False
+        self._inputs = image.topics_by_id, image.broker_configs
+        before, self._rates = self._rates, throttled_replicas(image, me)
+        return before != self._rates
+
+    def throttles(self, partition: PartitionId, follower: int, rate: int) -> tuple[Throttle, ...]:
+        """Return the limits on pushes to a follower. `rate`, that of its reassignment or 0, replaces Kafka's."""
+        if rate:
+            return (self._shared("reassignment", rate),)
+        rates = self._rates.get((partition, follower), ())
+        owners = zip(("leader", follower), rates, strict=False)
+        return tuple(self._shared(owner, limit) for owner, limit in owners if limit is not None)
+
+    def _shared(self, owner: object, rate: int) -> Throttle:
+        return self._throttles.setdefault((owner, rate), Throttle(rate, int(rate * BURST_SECONDS)))
 
 
 class Copy:
@@ -34,7 +54,7 @@ class Copy:
     def __init__(self, shared: Copying, log_end: int, now: float) -> None:
         self.flush_target = log_end
         """A3: the offset that the replica must have flushed before it joins the ISR."""
-        self.throttle: Throttle | None = None
+        self.throttled = False
         self.error = ""
         """A9: why the leader cannot read what the replica needs next."""
         self._shared = shared
@@ -51,5 +71,5 @@ class Copy:
         seconds = now - max(self._started_at, self._shared.gained_at)
         if self.error or seconds < STALLED_SECONDS:
             return self.error
-        hint = "; the throttle may be below the produce rate" if self.throttle is not None else ""
+        hint = "; the throttle may be below the produce rate" if self.throttled else ""
         return f"its lag has not fallen for {seconds:.0f} s{hint}"

@@ -71,6 +71,7 @@ class ReplicationEngine:
     def apply(self, image: MetadataImage, delta: Delta, now: Now) -> None:
         """Metadata is `image` now; `delta` is what changed, on this broker and of brokers."""
         self.shared.set_image(image)
+        rates_changed = self.shared.copying.update(image, self.shared.me)
         if delta.brokers:
             self._update_links(now)
             for broker in delta.brokers:
@@ -91,7 +92,7 @@ class ReplicationEngine:
                 if replica is not None and (replica.min_insync != min_insync or state.reassignment is not None):
                     self._active[state.id] = _AT_ONCE
                     replica.apply(state, min_insync, now)
-        if delta.brokers:
+        if delta.brokers or rates_changed:
             for partition, replica in self.replicas.items():
                 if partition not in seen:
                     replica.refresh(now)

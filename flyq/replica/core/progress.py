@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import Copy
 from flyq.replica.core.messages import NONE
 
@@ -49,6 +50,7 @@ class Progress:
         "reading",
         "round",
         "sent_at",
+        "throttles",
         "told",
         "waiting",
         "watermark_at",
@@ -59,6 +61,8 @@ class Progress:
         self.matched = self.flushed = self.log_start = self.high_watermark = NONE
         self.next = self.base = log_end
         """Where the next push begins; where the last probe did."""
+        self.throttles: tuple[Throttle, ...] = ()
+        """A8: the limits that replace the broker's own while the follower is outside the quorum."""
         self.round = 0
         self.probing = True
         self.waiting = False

@@ -60,17 +60,23 @@ class Pusher:
     def _update_copy(self, broker: int, progress: Progress, now: Now) -> None:
         reassignment, copying = self._state.reassignment, self._shared.copying
         if reassignment is None or broker in reassignment.original:
-            progress.copy = None
-            return
-        if progress.copy is None:
-            progress.copy = Copy(copying, self._store.log.log_end_offset, now.seconds)
-        throttle = copying.throttle(reassignment.throttle) if reassignment.throttle else None
-        if throttle is not progress.copy.throttle:
-            progress.copy.throttle, progress.not_before = throttle, now.seconds
+            progress.copy, rate = None, 0
+        else:
+            progress.copy = progress.copy or Copy(copying, self._store.log.log_end_offset, now.seconds)
+            rate = reassignment.throttle
+        throttles = copying.throttles(self._state.id, broker, rate)
+        if throttles != progress.throttles:
+            progress.throttles, progress.not_before = throttles, now.seconds
+        if progress.copy is not None:
+            progress.copy.throttled = bool(throttles)
 
-    def _throttle(self, progress: Progress) -> Throttle:
-        """A8: a reassignment's throttle replaces the broker's limit for followers that are catching up."""
-        return (progress.copy and progress.copy.throttle) or self._shared.throttle
+    def _throttles(self, progress: Progress) -> tuple[Throttle, ...]:
+        """A8: a follower's throttles replace the broker's limit for followers that are catching up."""
+        return progress.throttles or (self._shared.throttle,)
+
+    def _charge(self, progress: Progress, size: int) -> None:
+        for throttle in self._throttles(progress):
+            throttle.take(size)
 
     def pause_copy(self, peer: int, error: CorruptLog, now: Now) -> bool:
         """A9: handle corruption met while reading for `peer`. Returns false unless this is the sole replica."""
@@ -142,7 +148,7 @@ class Pusher:
             progress.not_before = at
             return False
         log, size = self._store.log, self._shared.limits.push_bytes
-        if throttled and progress.copy is not None and progress.copy.throttle is not None:
+        if throttled and progress.throttles:
             size = min(size, THROTTLED_PUSH_BYTES)
         if throttled and peer in self._shared.image.impaired:
             size = min(size, IMPAIRED_PUSH_BYTES)
@@ -152,19 +158,20 @@ class Pusher:
             found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if found is None or self._must_be_read(found.start_offset):
             if throttled:  # taken before it is read: else all partitions would read at once
-                self._throttle(progress).take(size)
+                self._charge(progress, size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
             return False
         if throttled:
-            self._throttle(progress).take(len(found.data))
+            self._charge(progress, len(found.data))
         self._push_found(peer, progress, found, (), now)
         return True
 
     def _wait_until(self, peer: int, progress: Progress, now: Now) -> float:
         """When a follower that nobody waits for may be sent more: its broker has dealt with most of what such were
         sent, and the throttle lets it pass."""
-        at, link = self._throttle(progress).wait_until(now.seconds), self._shared.links.get(peer)
+        at = max(throttle.wait_until(now.seconds) for throttle in self._throttles(progress))
+        link = self._shared.links.get(peer)
         if link is None or (at <= now.seconds and link.has_room()):
             return at
         return max(at, link.next_turn(now.seconds))
@@ -188,7 +195,7 @@ class Pusher:
             return
         progress.reading = False
         if step.peer not in self._members:
-            self._throttle(progress).take((len(found.data) if found is not None else 0) - step.max_bytes)
+            self._charge(progress, (len(found.data) if found is not None else 0) - step.max_bytes)
         if found is not None and len(found.data) and (rows is not None or not self._begins_copies(found.start_offset)):
             self._push_found(step.peer, progress, found, rows or (), now)
         self.pump_one(step.peer, progress, now)

@@ -98,7 +98,7 @@ class Replica:
         self._rest(now)
 
     def refresh(self, now: Now) -> None:
-        """Brokers have registered, or were fenced."""
+        """Brokers have registered or were fenced, or throttles have changed."""
         if isinstance(self.role, Leader):
             self.guarded(lambda role: role.update(self.state, self.min_insync, now), now)
 

@@ -42,6 +42,7 @@ class ReplicationState:
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
         self.copying = Copying()
+        self.copying.update(image, me)
         self.admit: Callable[[int], bool] = lambda size: True
         """S7: whether the disk has room for so many bytes of records."""
 

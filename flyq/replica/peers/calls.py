@@ -33,6 +33,8 @@ class Method(IntEnum):
     """Answer when these partitions can be written, as far as you lead them."""
     COMPARE_METADATA = 6
     """To a voter: the checksum of its metadata at an index (M13)."""
+    DESCRIBE_QUORUM = 7
+    """To Raft's leader: the progress of each voter and observer."""
 
 
 class Quota:

@@ -13,6 +13,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
+from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
@@ -172,6 +173,14 @@ COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(wh
 RESET_OFFSETS = Permission(_resetting)
 DESCRIBE_RESOURCE_CONFIGS = Permission(
     each=PerItem("resources", "resources", _configured, lambda item, fields: ResourceConfigs(**fields))
+)
+DESCRIBE_PRODUCERS = Permission(
+    each=PerItem(
+        "partitions",
+        "partitions",
+        lambda item: ((Operation.READ, ResourceKind.TOPIC, item.topic),),
+        lambda item, fields: ReplicaProducers(**fields),
+    )
 )
 ALTER_USERS = Permission(
     each=PerItem("users", "users", _changed_user, lambda item, fields: s.UserResult(name=item.name, **fields))

@@ -376,6 +376,10 @@ class Log:
                 self._fs.make_dirs(path)
             return path
 
+    def active_producers(self) -> list[tuple[int, int, int, int]]:
+        """See `ProducerTable.active`."""
+        return self.producers.active(self._now_ms(), self._clock.wall_ms())
+
     def expire_producers(self) -> int:
         """Forget producers that were idle for too long (P4); returns how many. Call it where appends are called, and
         not while a worker changes the log."""

@@ -118,6 +118,14 @@ class ProducerTable:
             self.evicted.add(producer_id, state.seen_ms)  # first, so that a worker finds it in one of the two
             del self._states[producer_id]
 
+    def active(self, now_ms: int, wall_ms: int) -> list[tuple[int, int, int, int]]:
+        """Return the id, epoch, last sequence and wall-clock time of the last append of each unexpired producer."""
+        return [
+            (number, state.epoch, state.last_sequence, wall_ms - (now_ms - state.seen_ms))
+            for number, state in list(self._states.items())
+            if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS
+        ]
+
     def longest_idle_ms(self, now_ms: int) -> int:
         """Return the idle time of the producer that would be evicted next; 0 if there is none."""
         return next((now_ms - state.seen_ms for state in self._states.values()), 0)

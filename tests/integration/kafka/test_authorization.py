@@ -28,8 +28,10 @@ from flyq.kafka.tables import (
     list_offsets,
     metadata,
     produce,
+    quorum,
     quotas,
     reassignments,
+    replicas,
     topics,
     users,
 )
@@ -107,10 +109,16 @@ def admin_rows(name: str) -> list[Row]:
     records = topics.DeleteRecordsTopic(name, [topics.DeleteRecordsPartition()])
     password = users.Upsertion(name, 1, 4096, bytes(16), bytes(32))
     quota = quotas.EntityChanges([quotas.EntityPart("user", name)], [quotas.QuotaChange("producer_byte_rate", 1e6)])
+    directory = replicas.TargetDir("/other", [replicas.MovedTopic(name, [0])])
     return [
         *config_rows(TOPIC, name, "topic", "retention.ms"),
         *config_rows(GROUP, name, "group", "consumer.session.timeout.ms"),
         *config_rows(BROKER, "", "cluster", "log.retention.ms"),
+        *config_rows(BROKER, "1", "cluster", "leader.replication.throttled.rate"),
+        Row(configs.ListConfigResourcesRequest(), "describe_configs cluster"),
+        Row(quorum.DescribeQuorumRequest(), "describe cluster"),
+        Row(replicas.AlterReplicaLogDirsRequest([directory]), "alter cluster"),
+        Row(replicas.DescribeProducersRequest([replicas.ProducersQuery(name, [0])]), "read topic"),
         Row(cluster.DescribeTopicPartitionsRequest([cluster.TopicName(name)]), "describe topic"),
         Row(cluster.DescribeLogDirsRequest(), "describe cluster"),
         Row(cluster.ElectLeadersRequest(0, [cluster.TopicPartitions(name, [0])]), "alter cluster", True),

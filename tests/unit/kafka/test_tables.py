@@ -19,9 +19,9 @@ from flyq.model.errors import MalformedFrame
 from tests.support.kafka_samples import sample, served_versions
 
 KINDS = {
-    "int8": "b", "int16": "h", "error_code": "h", "int32": "i", "timedelta_i32": "i", "int64": "q",
-    "timedelta_i64": "q", "datetime_i64": "q", "uuid": "16s", "bool": "?", "float64": "d", "string": str,
-    "bytes": bytes, "records": bytes,
+    "int8": "b", "int16": "h", "uint16": "H", "error_code": "h", "int32": "i", "timedelta_i32": "i",
+    "int64": "q", "timedelta_i64": "q", "datetime_i64": "q", "uuid": "16s", "bool": "?", "float64": "d",
+    "string": str, "bytes": bytes, "records": bytes,
 }  # fmt: skip
 
 

@@ -58,6 +58,12 @@ def test_snapshot_version_6() -> None:
     assert encode_image(image) == golden("metadata_snapshot_v6")
 
 
+def test_snapshot_with_broker_configs() -> None:
+    image = decode_image(golden("metadata_snapshot_v6_throttled"))
+    assert image.broker_configs == {1: {"leader.replication.throttled.rate": "1000"}}
+    assert encode_image(image) == golden("metadata_snapshot_v6_throttled")
+
+
 def check_image(image: MetadataImage) -> None:
     """Written out, so that a change of the code's own sense of the format shows."""
     assert (image.cluster_id, image.index, image.topics) == ("golden-cluster", 4, ("orders.v1",))

@@ -135,6 +135,19 @@ class DescribeRaftHandler:
         return Reply(self._raft.describe())
 
 
+class DescribeQuorumHandler:
+    """Asks the Raft leader."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+
+    async def __call__(self, request: ServiceRequest) -> Reply:
+        """Raises as `RaftView.quorum`."""
+        quorum = await raft_of(self._context).quorum()
+        quorum.time_ms = self._context.wall_ms()
+        return Reply(quorum)
+
+
 class TransferRaftHandler:
     """A coroutine: it waits for the election."""
 

@@ -10,7 +10,8 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
-from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.throttles import replica_rates
 from flyq.model.errors import InternalTopic, InvalidRequest
 from flyq.model.feature_levels import REASSIGNMENT_LEVEL
 from flyq.model.messages import reassignment as r
@@ -46,12 +47,14 @@ class ReassignmentHandlers:
         message = cast(r.ListReassignmentsRequest, request.message)
         await self._refresh(message.timeout_ms)
         response = r.ListReassignmentsResponse([])
-        selected = select_partitions(self._context.image(), message.topics, message.after)
+        image = self._context.image()
+        selected = select_partitions(image, message.topics, message.after)
         for count, (topic, state) in enumerate(selected, start=1):
             if state.reassignment is not None or message.all_partitions:
                 found = r.Assignment(topic.name, *state.id, list(state.original), list(state.target), list(state.isr))
                 if state.reassignment is not None:
-                    found.throttle, found.started_ms = state.reassignment.throttle, state.reassignment.started_ms
+                    found.throttle = state.reassignment.throttle or _kafka_throttle(image, state)
+                    found.started_ms = state.reassignment.started_ms
                 response.partitions.append(found)
             if count >= PAGE_LOOKED_AT:
                 response.next_page = [topic.name, state.partition]
@@ -62,6 +65,12 @@ class ReassignmentHandlers:
         deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
         await self._proposer.refresh(deadline)
         return deadline
+
+
+def _kafka_throttle(image: MetadataImage, state: PartitionState) -> int:
+    """Return the lowest of Kafka's rates for the new replicas, or 0 if there is none."""
+    rates = (rate for broker in state.adding for rate in replica_rates(image, state, broker) if rate is not None)
+    return min((max(rate, 1) for rate in rates), default=0)
 
 
 def _check_disks(image: MetadataImage, targets: list[PartitionTarget]) -> None:

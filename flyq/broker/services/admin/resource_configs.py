@@ -11,10 +11,12 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMBERS
+from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, UNLIMITED
 from flyq.model.errors import FlyqError
 from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
 from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages.core import ConfigValue, error_fields
+from flyq.model.messages.kafka_cluster import BrokerResource
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
 from flyq.model.topic_config import describe_config
@@ -48,6 +50,8 @@ class DescribeResourceConfigsHandler:
             group = None if defaults or image.groups is None else image.groups.group(resource.name.encode())
             layers = {"default": _GROUP_DEFAULTS, "group": {} if group is None else group.configs}
             return {key: ConfigValue(value, name) for name, layer in layers.items() for key, value in layer.items()}
+        if isinstance(resource, BrokerResource):
+            return self._effective({}) | self._throttles(resource.broker_id)
         if defaults or resource.kind is ResourceKind.CLUSTER:
             return self._effective({})
         topic = known_topic(image, resource.name)
@@ -56,6 +60,15 @@ class DescribeResourceConfigsHandler:
         if minimum.origin != "topic":  # Kafka's tools do not know about the cap, and would report too few replicas
             minimum.value = str(min(int(minimum.value), topic.replication_factor))
         return configs
+
+    def _throttles(self, broker_id: int) -> dict[str, ConfigValue]:
+        stored = self._context.image().broker_configs
+        layers = {
+            "default": dict.fromkeys(BROKER_CONFIG_KEYS, str(UNLIMITED)),
+            "cluster": stored.get(ALL_BROKERS, {}),
+            "dynamic": {} if broker_id == ALL_BROKERS else stored.get(broker_id, {}),
+        }
+        return {key: ConfigValue(value, name) for name, layer in layers.items() for key, value in layer.items()}
 
     def _effective(self, own: Mapping[str, str]) -> dict[str, ConfigValue]:
         found = describe_config(broker=self._context.topic_defaults, cluster=self._context.image().configs, topic=own)

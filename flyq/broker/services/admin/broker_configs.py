@@ -1,0 +1,63 @@
+"""Changes the settings of brokers, and lists the resources that have settings."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from flyq.broker.groups.offsets_topic import topic_names
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import AlterBrokerConfigs, SetFeatureLevel
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.broker_config import checked_broker_configs
+from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
+from flyq.model.messages import kafka_cluster as kc
+from flyq.model.messages.core import Result
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import ResourceKind
+
+_TIMEOUT_SECONDS = 30.0
+
+
+class BrokerConfigHandlers:
+    """Both handlers first catch up with the controller, so a client sees its own changes through any broker."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._proposer = Proposer(context)
+
+    async def alter(self, request: ServiceRequest) -> Reply:
+        message = cast(kc.AlterBrokerConfigsRequest, request.message)
+        values = checked_broker_configs(message.set_configs)
+        deadline = await self._refresh()
+        image = self._context.image()
+        removed = [key for key in image.broker_configs.get(message.broker_id, ()) if key in message.remove_configs]
+        # kafka-reassign-partitions always clears its throttles, which must not need a newer feature level.
+        if values or removed:
+            command = AlterBrokerConfigs(message.broker_id, values, removed)
+            self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, BROKER_CONFIG_LEVEL)))
+            if not message.validate_only:
+                await self._proposer.raise_level(BROKER_CONFIG_LEVEL, deadline)
+                await self._proposer.propose(command, deadline=deadline)
+        return Reply(Result())
+
+    async def list_resources(self, request: ServiceRequest) -> Reply:
+        kinds = cast(kc.ListConfigResourcesRequest, request.message).kinds
+        await self._refresh()
+        return Reply(kc.ListConfigResourcesResponse({kind: _names(self._context.image(), kind) for kind in kinds}))
+
+    async def _refresh(self) -> float:
+        deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
+        await self._proposer.refresh(deadline)
+        return deadline
+
+
+def _names(image: MetadataImage, kind: ResourceKind) -> list[str]:
+    if kind is ResourceKind.TOPIC:
+        return list(topic_names(image))
+    if kind is ResourceKind.CLUSTER:
+        return [str(broker_id) for broker_id in sorted(image.brokers.keys() - image.fenced)]
+    partitions = image.groups.partitions if image.groups is not None else ()
+    groups = (item for partition in partitions for item in partition.groups.items())
+    return sorted(group_id.decode(errors="replace") for group_id, group in groups if group.configs)

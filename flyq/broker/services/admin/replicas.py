@@ -1,0 +1,55 @@
+"""Describes this broker's replicas by topic name: whether they are online, and their producers."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from flyq.broker.groups.offsets_topic import topic_named
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.model.errors import FlyqError, InvalidRequest, UnknownTopic
+from flyq.model.ids import PartitionId
+from flyq.model.messages import kafka_cluster as kc
+from flyq.model.messages.core import Result, error_fields
+from flyq.model.request import Reply, ServiceRequest
+
+MAX_DESCRIBED_PRODUCERS = 200_000
+"""In one response: twenty full partitions, and about 40 MiB of memory."""
+
+
+class ReplicaHandlers:
+    """Errors are reported per partition."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+
+    async def check(self, request: ServiceRequest) -> Reply:
+        results = []
+        for wanted in cast(kc.CheckReplicasRequest, request.message).partitions:
+            try:
+                self._replica(wanted)
+                results.append(Result())
+            except FlyqError as error:
+                results.append(Result(**error_fields(error)))
+            await asyncio.sleep(0)
+        return Reply(kc.CheckReplicasResponse(results))
+
+    async def producers(self, request: ServiceRequest) -> Reply:
+        results, total = [], 0
+        for wanted in cast(kc.DescribeProducersRequest, request.message).partitions:
+            try:
+                log = self._replica(wanted).log
+                if total + len(log.producers) > MAX_DESCRIBED_PRODUCERS:
+                    raise InvalidRequest(f"more than {MAX_DESCRIBED_PRODUCERS} producers; ask for fewer partitions")
+                total += len(log.producers)
+                results.append(kc.ReplicaProducers(producers=log.active_producers()))
+            except FlyqError as error:
+                results.append(kc.ReplicaProducers(**error_fields(error)))
+            await asyncio.sleep(0)
+        return Reply(kc.DescribeProducersResponse(results))
+
+    def _replica(self, wanted: kc.NamedPartition) -> ServedPartition:
+        topic = topic_named(self._context.image(), wanted.topic)
+        if topic is None:
+            raise UnknownTopic(f"there is no topic {wanted.topic[:300]!r}")
+        return self._context.partitions.local(PartitionId(topic.topic_id, wanted.partition))
