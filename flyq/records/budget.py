@@ -113,10 +113,15 @@ async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
     Raises:
         BrokerBusy: No thread can be started.
     """
-    outcome = await asyncio.get_running_loop().run_in_executor(executor, _attempt, work, None)
+    outcome = await asyncio.get_running_loop().run_in_executor(executor, attempt, work)
     while isinstance(outcome, Share):
-        outcome = await asyncio.wrap_future(_submit(work, outcome))
+        outcome = await run_holding(outcome, work)
     return outcome
+
+
+def run_holding(share: Share, work: Callable[[], _T]) -> asyncio.Future[_T | Share]:
+    """One step of `run`: wait for `share`, then call `attempt` in a new thread."""
+    return asyncio.wrap_future(_submit(work, share))
 
 
 def release_frames(error: BaseException | None) -> None:
@@ -126,7 +131,8 @@ def release_frames(error: BaseException | None) -> None:
         error = error.__context__
 
 
-def _attempt(work: Callable[[], _T], held: Share | None) -> _T | Share:
+def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
+    """Call `work` without ever waiting. If it needs another share than `held`, abandon it and return that share."""
     _thread.held, _thread.may_block = held, False
     try:
         return work()
@@ -144,7 +150,7 @@ def _submit(work: Callable[[], _T], share: Share) -> Future[_T | Share]:
 
     def main() -> None:
         try:
-            future.set_result(_attempt(work, share))
+            future.set_result(attempt(work, share))
         except BaseException as error:
             future.set_exception(error)
         finally:

@@ -4,22 +4,35 @@ from __future__ import annotations
 
 import struct
 from array import array
+from bisect import bisect_right
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
-from flyq.model.limits import MAX_BATCH_BYTES, MAX_DECOMPRESSED_BYTES, MAX_HEADERS_PER_RECORD
-from flyq.records import kafka_body
+from flyq.model.limits import (
+    MAX_BATCH_BYTES,
+    MAX_DECOMPRESSED_BYTES,
+    MAX_HEADERS_PER_RECORD,
+    MEDIUM_BODY_BYTES,
+    MIB,
+    SMALL_BODY_BYTES,
+)
+from flyq.records import budget, kafka_body
 from flyq.records.body import Columns, encode_body
+from flyq.records.bounded import build_batch, open_body
 from flyq.records.compression import NONE
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, HOLE, MAGIC, PREFIX_SIZE, BatchHeader, seal
-from flyq.records.reader import decode_columns, plain_body
+from flyq.records.layout import RawRecord, kafka_pieces, native_pieces
 from flyq.records.rewrite import emptied_batch, with_body
+from flyq.records.slices import SLICE_RECORDS, Slices, open_slices
 
 if accelerator.ENABLED:
     from flyq.records import _transcode
 
+RUN_BYTES = 8 * MIB
+"""Bounds the output for a batch that compresses far worse in parts than it did whole."""
 _LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
 
 
@@ -44,21 +57,80 @@ def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     return False
 
 
-def convert(batch: Buffer, header: BatchHeader, magic: int, limit: int = MAX_BATCH_BYTES) -> list[Part]:
-    """Convert a checked batch to the other format, `magic`, splitting it into batches of at most `limit` bytes."""
+def convert(
+    batch: Buffer,
+    header: BatchHeader,
+    magic: int,
+    limit: int = MAX_BATCH_BYTES,
+    start: int | None = None,
+    *,
+    descending: bool = False,
+) -> list[Part]:
+    """Convert a checked batch to the other format, `magic`, splitting it into batches of at most `limit` bytes.
+
+    Waits for the memory budget; see `budget.hold`. Without `start`, the parts cover the batch. With it, they are
+    consecutive and cover `start`, but those of a large batch may end about `RUN_BYTES` after it, or before it if
+    `descending`.
+    """
     target = BatchHeader(*header[:3], magic, 0, header.attributes & ~HOLE, *header[6:])
     first, following, codec = header.base_offset, header.next_offset, header.codec
     if not header.record_count:
         return [Part(first, following, emptied_batch(target))]
     try:
-        body = plain_body(batch, header)
-        converted = _transcoded(body, target, codec) if accelerator.ENABLED else None
-        if converted is not None and len(converted) <= limit:
-            return [Part(first, following, converted, "", len(body))]
-        del body, converted
-        return _encoded(target, decode_columns(batch, header), codec, limit)
+        if accelerator.ENABLED and (part := _convert_whole(batch, header, target)) and len(part.data) <= limit:
+            return [part]
+        with open_slices(batch, header) as slices:
+            if slices.layout is None:
+                return _encoded(target, slices[0].columns, codec, limit)
+            return _convert_slices(slices, target, codec, limit, start, descending)
     except (CorruptBatch, UnsupportedCodec) as error:
         return [Part(first, following, b"", error.message)]
+
+
+def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> Part | None:
+    """Transcode a body if the budget has room for a copy of it."""
+    with ExitStack() as stack:
+        body = stack.enter_context(open_body(batch, header))
+        if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:
+            return None
+        if len(body) > SMALL_BODY_BYTES or header.record_count > SLICE_RECORDS:
+            stack.enter_context(budget.hold(budget.MEDIUM))
+        converted = _transcoded(body, target, header.codec)
+        return None if converted is None else Part(header.base_offset, header.next_offset, converted, "", len(body))
+
+
+def _convert_slices(
+    slices: Slices, target: BatchHeader, codec: int, limit: int, start: int | None, descending: bool
+) -> list[Part]:
+    bounds = [*slices.starts, target.last_offset_delta + 1]
+    at = 0 if start is None else bisect_right(slices.starts, start - target.base_offset) - 1
+    parts: list[Part] = []
+    size = 0
+    for number in range(at, -1, -1) if descending and start is not None else range(at, len(slices)):
+        header, columns, raw = slices[number]
+        first = bounds[number]
+        narrowed = _narrowed(target, first, bounds[number + 1] - 1, header.record_count)
+        if raw is None:
+            columns.offsets = array("i", [offset - first for offset in columns.offsets or range(header.record_count)])
+            converted = _encoded(narrowed, columns, codec, limit)
+        else:
+            converted = [_encoded_record(narrowed, raw._replace(offset=raw.offset - first), codec, limit)]
+        parts += converted
+        size += sum(len(part.data) for part in converted)
+        if size >= RUN_BYTES and start is not None:
+            break
+    return sorted(parts, key=lambda part: part.base_offset)
+
+
+def _encoded_record(target: BatchHeader, record: RawRecord, codec: int, limit: int) -> Part:
+    span = target.base_offset, target.next_offset
+    if target.magic == MAGIC and record.header_count > MAX_HEADERS_PER_RECORD:
+        return Part(*span, b"", f"a record has {record.header_count} headers; the limit is {MAX_HEADERS_PER_RECORD}")
+    pieces = native_pieces if target.magic == MAGIC else kafka_pieces
+    size = sum(map(len, pieces(record)))
+    if (batch := build_batch(target, pieces(record), codec, limit, fast=True)) is not None:
+        return Part(*span, batch, "", size)
+    return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes")
 
 
 def _transcoded(body: Buffer, target: BatchHeader, codec: int) -> bytearray | None:
@@ -102,16 +174,19 @@ def _slice(header: BatchHeader, columns: Columns, start: int, end: int) -> tuple
     offsets = columns.offsets or range(header.record_count)
     first = offsets[start] if start else 0
     last = offsets[end] - 1 if end < header.record_count else header.last_offset_delta
-    sliced = header._replace(
-        base_offset=header.base_offset + first,
-        last_offset_delta=last - first,
-        base_sequence=header.base_sequence if header.base_sequence < 0 else (header.base_sequence + first) % 2**31,
-        record_count=end - start,
-    )
-    return sliced, Columns(
+    return _narrowed(header, first, last, end - start), Columns(
         columns.timestamps and columns.timestamps[start:end],
         columns.keys and columns.keys[start:end],
         columns.values[start:end],
         columns.headers and columns.headers[start:end],
         columns.offsets and array("i", [offset - first for offset in offsets[start:end]]),
+    )
+
+
+def _narrowed(header: BatchHeader, first: int, last: int, count: int) -> BatchHeader:
+    return header._replace(
+        base_offset=header.base_offset + first,
+        last_offset_delta=last - first,
+        base_sequence=header.base_sequence if header.base_sequence < 0 else (header.base_sequence + first) % 2**31,
+        record_count=count,
     )

@@ -7,7 +7,7 @@ from itertools import repeat
 
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, FlyqError, UnsupportedCodec
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
 from flyq.records import kafka_body, kafka_compression
 from flyq.records.body import Columns, decode_body
@@ -30,28 +30,43 @@ def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
 def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
     """The columns of a checked batch. Raises `CorruptBatch` naming the offsets, also for a body that inflates too
     far or disagrees with its header."""
-    where = {"offset": header.base_offset, "last_offset": header.last_offset}
-    if header.magic not in ALL_FORMATS:
-        raise CorruptBatch(f"batch at offset {header.base_offset} has unsupported body format {header.magic}", where)
-    if header.record_count > MAX_RECORDS_PER_BATCH:
-        raise CorruptBatch(
-            f"a batch of {header.record_count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}", where
-        )
     try:
-        body = plain_body(batch, header)
-        if header.magic == MAGIC:
-            columns = decode_body(body, header.record_count)
-        else:
-            columns = _decode_kafka_body(body, header.record_count, header.last_offset_delta)
+        check_decodable(header)
+        columns = decode_plain(plain_body(batch, header), header)
+        check_offsets(header, columns.offsets)
     except (CorruptBatch, UnsupportedCodec) as error:
-        message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
-        raise type(error)(message, where) from None
-    if columns.offsets is None:
-        if header.record_count != header.last_offset_delta + 1:
-            raise CorruptBatch(f"batch at offset {header.base_offset} has an incorrect record count", where)
-    elif len(columns.offsets) and not 0 <= columns.offsets[0] <= columns.offsets[-1] <= header.last_offset_delta:
-        raise CorruptBatch(f"batch at offset {header.base_offset} contains offsets beyond its last offset", where)
+        raise undecodable(header, error) from None
     return columns
+
+
+def check_decodable(header: BatchHeader) -> None:
+    """Raise `CorruptBatch` if the header alone rules out decoding."""
+    if header.magic not in ALL_FORMATS:
+        raise CorruptBatch(f"the batch has unsupported body format {header.magic}")
+    if header.record_count > MAX_RECORDS_PER_BATCH:
+        raise CorruptBatch(f"a batch of {header.record_count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}")
+
+
+def undecodable(header: BatchHeader, error: FlyqError) -> FlyqError:
+    """Return the error with the batch's offsets added."""
+    message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
+    return type(error)(message, {"offset": header.base_offset, "last_offset": header.last_offset})
+
+
+def decode_plain(body: Buffer, header: BatchHeader) -> Columns:
+    """Decode a plain body of the header's format. Raises `CorruptBatch`."""
+    if header.magic == MAGIC:
+        return decode_body(body, header.record_count)
+    return _decode_kafka_body(body, header.record_count, header.last_offset_delta)
+
+
+def check_offsets(header: BatchHeader, offsets: Sequence[int] | None) -> None:
+    """Raise `CorruptBatch` if a body's offsets column disagrees with the header."""
+    if offsets is None:
+        if header.record_count != header.last_offset_delta + 1:
+            raise CorruptBatch("the batch has an incorrect record count")
+    elif len(offsets) and not 0 <= offsets[0] <= offsets[-1] <= header.last_offset_delta:
+        raise CorruptBatch("the batch contains offsets beyond its last offset")
 
 
 def _decode_kafka_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
@@ -77,7 +92,11 @@ def decode_records(batch: Buffer, header: BatchHeader) -> list[StoredRecord]:
     """The records of a checked batch (none for a hole). Raises as `decode_columns`."""
     if header.record_count == 0:
         return []
-    columns = decode_columns(batch, header)
+    return stored_records(header, decode_columns(batch, header))
+
+
+def stored_records(header: BatchHeader, columns: Columns) -> list[StoredRecord]:
+    """The records that the columns hold."""
     keys: Iterable[bytes | None] = repeat(None) if columns.keys is None else columns.keys
     fields = (record_offsets(header, columns), record_timestamps(header, columns), keys, columns.values)
     if columns.headers is None:
@@ -116,21 +135,3 @@ def serialize_with_len(batch: Buffer) -> bytes:
         The whole batch, which starts with its base offset and length.
     """
     return bytes(batch)
-
-
-def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
-    """(time in ms of the first record at or behind `offset`, the offset behind it), from whole batches; time None:
-    there is none in them, look further at that offset. Raises `CorruptBatch`."""
-    at = 0
-    while at < len(data):
-        header = check_batch(data, at, len(data) - at)
-        if header.next_offset > offset and header.record_count:
-            columns = decode_columns(memoryview(data)[at : at + header.size], header)
-            for found, timestamp in zip(
-                record_offsets(header, columns), record_timestamps(header, columns), strict=False
-            ):
-                if found >= offset:
-                    return timestamp if timestamp >= 0 else header.max_timestamp, found + 1
-        offset = max(offset, header.next_offset)
-        at += header.size
-    return None, offset

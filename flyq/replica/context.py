@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFull
+from flyq.records import budget
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
@@ -52,6 +53,10 @@ class ReplicaContext:
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `job` in a worker thread."""
         return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
+
+    async def run_decoding(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like `run`, for a repeatable job that decodes records within the memory budget."""
+        return await budget.run(self._pool, lambda: job(*args, **kwargs))
 
     @property
     def disk_full(self) -> str:

@@ -282,7 +282,7 @@ class Partition:
         """(offset, timestamp) of the first record at or after `timestamp_ms` below the high watermark, or None."""
         self._check_open()
         self.check_restored()
-        return await self._context.run(self.log.offset_for_timestamp, timestamp_ms, self.log.high_watermark)
+        return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.log.high_watermark)
 
     def latest_offset(self) -> int:
         """ListOffsets(latest): the high watermark. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""

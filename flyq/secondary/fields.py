@@ -10,7 +10,8 @@ so neither an index lookup nor a scan finds them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, NamedTuple, cast
 
 import msgspec
@@ -18,11 +19,12 @@ import msgspec
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch, MalformedCbor, UnsupportedCodec
 from flyq.model.index_fields import CBOR, HEADER, JSON, KEY, IndexField
-from flyq.model.limits import KIB
+from flyq.model.limits import KIB, MIB
 from flyq.records.body import Columns
 from flyq.records.header import BatchHeader
 from flyq.records.message import Headers
-from flyq.records.reader import decode_columns
+from flyq.records.slices import Slice, Slices, open_slices
+from flyq.secondary.part import MAX_TERM
 
 MAX_DOCUMENT = 256 * KIB
 """A larger JSON or CBOR value is not looked into: it would hold the interpreter for milliseconds."""
@@ -32,6 +34,12 @@ MAX_JSON_DEPTH = 400
 documents, which cannot reach it, need not be looked through for it."""
 MAX_TERMS_PER_RECORD = 1_000
 """One record's array must not fill an index."""
+MAX_BATCH_TERM_BYTES = 16 * MIB
+"""Memory for one field's distinct terms in one batch."""
+UNINDEXED = b"\xff" * MAX_TERM
+"""The only term of a batch with more than that, which also counts one failure. Every lookup reads such batches."""
+_TERM_OVERHEAD = 100
+_HEADERS_AT_ONCE = 8
 _LONGEST_INT = 4_000
 
 _UNREADABLE = object()
@@ -61,9 +69,39 @@ class Extractor:
         if header.record_count == 0:
             return [Extracted((), (), 0)] * len(self.fields)
         try:
-            return self.extract(decode_columns(batch, header))
+            with open_slices(batch, header) as slices:
+                return self.extract(slices[0].columns) if slices.layout is None else self._of_slices(slices)
         except (CorruptBatch, UnsupportedCodec):
             return [Extracted((), (), header.record_count)] * len(self.fields)
+
+    def of_slice(self, part: Slice) -> Iterator[list[Extracted]]:
+        """Like `extract`, in several steps for a large record, which may have a million headers."""
+        columns = part.columns
+        if part.raw is None or columns.headers is None:
+            yield self.extract(columns)
+            return
+        yield self.extract(Columns(None, columns.keys, columns.values, None, None))
+        headers = iter(columns.headers[0] or ())
+        while group := tuple(islice(headers, _HEADERS_AT_ONCE)):
+            yield self.extract(Columns(None, None, [None], [group], None))
+
+    def _of_slices(self, slices: Slices) -> list[Extracted]:
+        """Collect the distinct terms of a large batch, without their records."""
+        found: list[set[bytes] | None] = [set() for _ in self.fields]
+        sizes, failures = [0] * len(found), [0] * len(found)
+        for step in chain.from_iterable(map(self.of_slice, slices)):
+            for at, (terms, extracted) in enumerate(zip(found, step, strict=True)):
+                failures[at] += extracted.failures
+                if terms is not None:
+                    fresh = {term[:MAX_TERM] for term in extracted.terms} - terms
+                    terms |= fresh
+                    sizes[at] += sum(map(len, fresh)) + _TERM_OVERHEAD * len(fresh)
+                    if sizes[at] > MAX_BATCH_TERM_BYTES:
+                        found[at] = None
+        return [
+            Extracted([UNINDEXED], (), failed + 1) if terms is None else Extracted(list(terms), (), failed)
+            for terms, failed in zip(found, failures, strict=True)
+        ]
 
     def extract(self, columns: Columns) -> list[Extracted]:
         """One result a field, in their order. Never raises for what records hold."""

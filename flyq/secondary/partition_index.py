@@ -216,6 +216,8 @@ class PartitionIndex:
                     if part not in known.pieces:
                         known.put(part)
             pace(header.size)
+            if any(part.size >= MOST_BYTES for part in parts):  # a small read can hold many compressed terms
+                return
 
     def _extractor(self, chosen: Sequence[FieldIndex]) -> Extractor:
         key = tuple(known.field for known in chosen)

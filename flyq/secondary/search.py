@@ -7,6 +7,7 @@ limited by matches, response size, bytes read and time; if it stops early, it re
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import islice
 
 import msgspec
@@ -16,9 +17,11 @@ from flyq.model.errors import CorruptBatch, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
 from flyq.records.header import BatchHeader, iter_headers, parse_header
-from flyq.records.reader import decode_columns, record_offsets
+from flyq.records.reader import record_offsets
+from flyq.records.slices import open_slices
 from flyq.secondary.field_index import AnyPiece
-from flyq.secondary.fields import Extractor
+from flyq.secondary.fields import UNINDEXED, Extractor
+from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import PartitionIndex
 
@@ -214,6 +217,10 @@ class _Search:
         """What the part covers up to, and its places; None = read everything instead."""
         try:
             covered, places = self._index.find(piece, self._term, prefix=self._prefix, low=low, high=high)
+            if places is not None and (piece.footer if isinstance(piece, IndexFile) else piece).failures:
+                also_covered, unindexed = self._index.find(piece, UNINDEXED, prefix=False, low=low, high=high)
+                covered = min(covered, also_covered)
+                places = None if unindexed is None else sorted({*places, *unindexed})
         except IndexDamaged as error:
             self._index.damaged(self._query.field.text, piece, str(error))
             raise _RestartSearch from None
@@ -249,17 +256,20 @@ class _Search:
         """Offsets of its records that fit, rising, below the high watermark and not below the log's start."""
         if header.record_count == 0:
             return []
-        try:
-            columns = decode_columns(batch, header)
-        except (CorruptBatch, UnsupportedCodec):  # no record of it can be read, by anybody
-            return []
         value, prefix = self._query.value, self._query.prefix
-        (found,) = self._extractor.extract(columns)
-        places = {
-            at
-            for at, term in zip(found.records, found.terms, strict=True)
-            if term == value or (prefix and term.startswith(value))
-        }
-        offsets = record_offsets(header, columns)
         low, high = max(self._low, self._log.log_start_offset), self._high
-        return [offset for offset in (offsets[at] for at in sorted(places)) if low <= offset < high]
+        matching: list[int] = []
+        # No record of an undecodable batch can be read, by anybody.
+        with suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
+            for part in slices:
+                places = {
+                    at
+                    for (found,) in self._extractor.of_slice(part)
+                    for at, term in zip(found.records, found.terms, strict=True)
+                    if term == value or (prefix and term.startswith(value))
+                }
+                offsets = record_offsets(part.header, part.columns)
+                matching += [offset for offset in (offsets[at] for at in sorted(places)) if low <= offset < high]
+                limit = self._query.limit
+                matching = matching[-limit:] if self._query.newest_first else matching[:limit]
+        return matching

@@ -12,7 +12,7 @@ from flyq.model.errors import OffsetOutOfRange
 from flyq.model.index_fields import IndexField
 from flyq.records.header import iter_headers
 from flyq.secondary.field_index import AnyPiece
-from flyq.secondary.fields import Extractor
+from flyq.secondary.fields import UNINDEXED, Extractor
 from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
 from flyq.storage.files.log_types import IndexGap
@@ -60,11 +60,12 @@ def _check_lot(
         if not data:
             break
         for position, header in iter_headers(data):
-            if header.base_offset >= end:
+            if header.base_offset >= end or len(lacking) >= PAIRS_AT_ONCE:
                 break
             (found,) = extractor.of_batch(data[position : position + header.size], header)
             bases.append(header.base_offset)
             lacking.update((term[:MAX_TERM], header.base_offset) for term in found.terms)
+            lacking.discard((UNINDEXED, header.base_offset))  # older releases indexed every term instead
             at = header.next_offset
             pace(header.size)
     if not bases:

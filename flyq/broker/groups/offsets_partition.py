@@ -180,7 +180,7 @@ class OffsetsPartition:
     async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
         self._check()
         try:
-            return await self._context.run(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)
+            return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)
         except CorruptLog as error:
             raise self._harmed(error) from error
 

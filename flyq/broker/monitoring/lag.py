@@ -19,7 +19,7 @@ from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.names import group_text
-from flyq.records.reader import first_timestamp
+from flyq.records.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import one, reading
 
@@ -164,7 +164,7 @@ class GroupLag:
                 result = await result
             if not len(result.data):
                 break
-            found, offset = first_timestamp(result.data, offset)
+            found, offset = await find_first_timestamp(result.data, offset)
             if found is not None:
                 return found, offset
         return None, offset

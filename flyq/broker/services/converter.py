@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
+from flyq.records import budget
 from flyq.records.conversion import Part, convert, needs_conversion
 from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
 from flyq.secondary.search import Found, Query
@@ -64,14 +65,26 @@ class ConversionCache:
         self._entries: OrderedDict[_Key, tuple[list[Part], int]] = OrderedDict()
         self._lock = threading.Lock()
 
-    def convert(self, partition: PartitionId, batch: Buffer, header: BatchHeader, magic: int) -> list[Part]:
-        """Return the cached conversion of a batch, or convert it."""
+    def convert(
+        self,
+        partition: PartitionId,
+        batch: Buffer,
+        header: BatchHeader,
+        magic: int,
+        start: int | None = None,
+        descending: bool = False,
+    ) -> list[Part]:
+        """Like `conversion.convert`, but return cached parts if they cover `start`."""
         key = partition, header.base_offset, header.leader_epoch, header.crc  # compaction changes only the CRC
+        start = header.base_offset if start is None else start
         with self._lock:
             if key in self._entries:
                 self._entries.move_to_end(key)
-                return self._entries[key][0]
-        parts = convert(batch, header, magic)
+                parts = self._entries[key][0]
+                if parts[0].base_offset <= start < parts[-1].next_offset:
+                    return parts
+                self.size -= self._entries.pop(key)[1]
+        parts = convert(batch, header, magic, start=start, descending=descending)
         size = sum([len(part.data) + _CACHED_PART_OVERHEAD for part in parts])
         with self._lock:
             if size <= self._limit and key not in self._entries:
@@ -90,6 +103,7 @@ class Converter:
         self._cache = ConversionCache()
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="flyq-convert")
         self._jobs = asyncio.Semaphore(_JOBS)
+        self._large_job = asyncio.Lock()
         self._waiting_bytes = 0
         self._inline_cost = 0
 
@@ -117,7 +131,9 @@ class Converter:
             if not needs_conversion(result.data, formats):
                 return result
             if self._fits_inline(result.data):
-                return self._forwards(partition.id, formats, offset, result.data, max_bytes)
+                done = budget.attempt(partial(self._forwards, partition.id, formats, offset, result.data, max_bytes))
+                if not isinstance(done, budget.Share):
+                    return done
         again = partial(partition.read, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch)
         work = partial(self._forwards, partition.id, formats, offset)
         return asyncio.create_task(self._read_later(result, again, work, formats, max_bytes))
@@ -130,7 +146,7 @@ class Converter:
             return found
 
         def work() -> list[Buffer]:
-            parts = self._parts(partition, reversed(list(_batches(found))), formats, descending=True)
+            parts = self._parts(partition, reversed(list(_batches(found))), formats, before - 1, descending=True)
             taken = _take((part for part in parts if part.base_offset < before), max_bytes)
             return [part.data for part in reversed(taken)]
 
@@ -145,7 +161,8 @@ class Converter:
             return any(part.base_offset <= offset < part.next_offset for offset in found.offsets)
 
         def work() -> Found:
-            parts = self._parts(partition, _batches(found.batches), formats, descending=query.newest_first)
+            batches = _batches(found.batches)
+            parts = self._parts(partition, batches, formats, found.offsets[0], descending=query.newest_first)
             taken = _take(filter(has_match, parts), query.max_bytes)
             covered = range(min(part.base_offset for part in taken), max(part.next_offset for part in taken))
             offsets = [offset for offset in found.offsets if offset in covered]
@@ -184,11 +201,18 @@ class Converter:
             read = result = None
         async with self._jobs:
             if read is None:
-                result = again()
-                read = await result if isinstance(result, asyncio.Future) else result
+                read = await _completed(again())
             if not len(read.data):
                 return read
-            return await self._run(partial(work, read.data, min(max_bytes, self._allowance())))
+            done = await self._run(partial(work, read.data, min(max_bytes, self._allowance())))
+        if not isinstance(done, budget.Share):
+            return done
+        read = result = None
+        async with self._large_job:  # not one of `_jobs`, so that other conversions continue
+            read = await _completed(again())
+            if not len(read.data):
+                return read
+            return await _run_large(partial(work, read.data, min(max_bytes, self._allowance())))
 
     async def _run_holding(self, held: Sequence[Buffer], work: Callable[[], _T]) -> _T:
         if self._waiting_bytes >= _WAITING_BYTES:
@@ -197,28 +221,38 @@ class Converter:
         self._waiting_bytes += size
         try:
             async with self._jobs:
-                return await self._run(work)
+                done = await self._run(work)
+            return await _run_large(work) if isinstance(done, budget.Share) else done
         finally:
             self._waiting_bytes -= size
 
-    def _run(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
+    async def _run(self, work: Callable[[], _T]) -> _T | budget.Share:
+        """Run `work`, unless it needs the large share of the memory budget."""
         try:
-            return asyncio.get_running_loop().run_in_executor(self._threads, work)
+            started = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)
         except RuntimeError as error:  # after `join`, or if no thread can be started
             raise BrokerBusy(f"records cannot be converted now: {error}") from None
+        done = await started
+        return await budget.run_holding(budget.MEDIUM, work) if done is budget.MEDIUM else done
 
     def _forwards(
         self, partition: PartitionId, formats: tuple[int, ...], offset: int, data: Buffer, max_bytes: int
     ) -> ConvertedRead:
-        parts = self._parts(partition, _batches([data]), formats)
+        parts = self._parts(partition, _batches([data]), formats, offset)
         taken = _take((part for part in parts if part.next_offset > offset), max_bytes)
         joined = taken[0].data if len(taken) == 1 else b"".join([part.data for part in taken])
         return ConvertedRead(joined, taken[-1].next_offset, sum([part.plain_size for part in taken]))
 
     def _parts(
-        self, partition: PartitionId, batches: Iterable[_Batch], formats: tuple[int, ...], *, descending: bool = False
+        self,
+        partition: PartitionId,
+        batches: Iterable[_Batch],
+        formats: tuple[int, ...],
+        start: int,
+        *,
+        descending: bool = False,
     ) -> Iterator[Part]:
-        """Convert batches as they are consumed."""
+        """Convert batches as they are consumed, beginning with the part that has offset `start`."""
         magic = next((magic for magic in ALL_FORMATS if magic in formats), None)
         if magic is None:
             raise InvalidRequest(f"formats must include 2 or 3, got {list(formats)}")
@@ -226,8 +260,22 @@ class Converter:
             if header.magic in formats:
                 yield Part(header.base_offset, header.next_offset, batch)
                 continue
-            parts = self._cache.convert(partition, batch, header, magic)
-            yield from reversed(parts) if descending else parts
+            at = min(start, header.last_offset) if descending else max(start, header.base_offset)
+            while header.base_offset <= at < header.next_offset:
+                parts = self._cache.convert(partition, batch, header, magic, at, descending)
+                if descending:
+                    yield from [part for part in reversed(parts) if part.base_offset <= at]
+                else:
+                    yield from [part for part in parts if part.next_offset > at]
+                at = parts[0].base_offset - 1 if descending else parts[-1].next_offset
+
+
+async def _completed(result: Read | asyncio.Future[Any]) -> Read:
+    return cast(Read, await result) if isinstance(result, asyncio.Future) else result
+
+
+async def _run_large(work: Callable[[], _T]) -> _T:
+    return cast(_T, await budget.run_holding(budget.LARGE, work))
 
 
 def _batches(buffers: Iterable[Buffer]) -> Iterator[_Batch]:

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, NamedTuple
+
+import msgspec
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
-from flyq.records.header import check_batch
+from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
-from flyq.records.reader import decode_records
+from flyq.records.slices import open_slices, whole
 
 PAGE_BYTES = 4 * MIB
-"""Keys, values and headers of one page; one record may be more."""
+"""The JSON of one page; one record may be more."""
+_DECODED_BYTES = 8 * MIB
+"""One call returns after decoding this much, so that it does not keep the memory budget for long."""
+_MAX_HEADER_BYTES = 4 * MIB
 
 
 class Filter(NamedTuple):
@@ -40,7 +47,7 @@ class Filter(NamedTuple):
     def fits(self, record: StoredRecord) -> bool:
         if self.key is not None and record.key != self.key:
             return False
-        if self.value and self.value not in (record.value or b""):
+        if self.value and not _contains(record.value or b"", self.value):
             return False
         if self.header is None:
             return True
@@ -73,68 +80,107 @@ class Page(NamedTuple):
             if len(records) >= wanted.limit or size >= PAGE_BYTES:
                 return Page(records, records[-1]["offset"], size)
             records.append(record)
-            size += _size(record)
+            size += json_size(record)
         return Page(records, start, size)
 
 
-def take(data: Buffer, page: Page, wanted: PageRequest, end: int, newest: bool = False) -> Page:
-    """The page with what fits of the batches in `data`, from its `next` up to `end`. `newest`: older ones give way
-    instead of ending the page, and `next` is where the rest begins. Raises `CorruptBatch`. Costs what decoding costs:
-    call it in a worker."""
-    begin = page.next
-    records, following, size, at = list(page.records), page.next, page.size, 0
-    while at < len(data):
+def take(data: Buffer, page: Page, wanted: PageRequest, end: int) -> Page:
+    """Extend the page with records of the first batches in `data`, from its `next` up to `end`.
+
+    Call it through `budget.run`. Raises `CorruptBatch`.
+    """
+    records, following, size = list(page.records), page.next, page.size
+    at = decoded = 0
+    while at < len(data) and decoded < _DECODED_BYTES:
         header = check_batch(data, at, len(data) - at)
-        for record in decode_records(memoryview(data)[at : at + header.size], header):
-            if not following <= record.offset < end:
-                continue
-            if not newest and (len(records) >= wanted.limit or size >= PAGE_BYTES):
-                return Page(records, record.offset, size)
-            if wanted.filter.fits(record):
-                records.append(document(record, wanted.cut))
-                size += _size(records[-1])
-                while newest and len(records) > 1 and (len(records) > wanted.limit or size > 2 * PAGE_BYTES):
-                    size -= _size(records[0])
-                    begin = records.pop(0)["offset"] + 1
-        at += header.size
+        with _open_records(memoryview(data)[at : at + header.size], header) as (found, plain_size):
+            for record in found:
+                if not following <= record.offset < end:
+                    continue
+                if len(records) >= wanted.limit or size >= PAGE_BYTES:
+                    return Page(records, record.offset, size)
+                if wanted.filter.fits(record):
+                    records.append(document(record, wanted.cut))
+                    size += json_size(records[-1])
+        at, decoded = at + header.size, decoded + plain_size
         following = max(following, min(header.next_offset, end))
-    return Page(records, begin if newest else following, size)
+    return Page(records, following, size)
 
 
 def take_before(data: Buffer, page: Page, wanted: PageRequest, low: int) -> Page:
-    """The page, newest first, with what fits of the batches in `data`, which come right before its `next`; nothing
-    below `low`. Raises and costs as `take`."""
-    start = max(low, check_batch(data, 0, len(data)).base_offset)
-    found = take(data, Page([], start, 0), wanted, page.next, newest=True)
-    return page.behind(found.records, found.next, wanted)
+    """Like `take`, newest first: `data` comes right before the page's `next`, and nothing below `low` is taken."""
+    decoded = 0
+    for at, _ in reversed(list(iter_headers(data))):
+        header = check_batch(data, at, len(data) - at)
+        start = begin = min(max(low, header.base_offset), page.next)
+        newest: deque[tuple[dict[str, Any], int]] = deque()
+        size = 0
+        with _open_records(memoryview(data)[at : at + header.size], header) as (found, plain_size):
+            for record in found:
+                if start <= record.offset < page.next and wanted.filter.fits(record):
+                    shown = document(record, wanted.cut)
+                    newest.append((shown, json_size(shown)))
+                    size += newest[-1][1]
+                    while len(newest) > 1 and (len(newest) > wanted.limit or size > 2 * PAGE_BYTES):
+                        shown, dropped = newest.popleft()
+                        begin, size = shown["offset"] + 1, size - dropped
+        page, decoded = page.behind([shown for shown, _ in newest], begin, wanted), decoded + plain_size
+        if page.next > start or decoded >= _DECODED_BYTES:
+            break
+    return page
+
+
+@contextmanager
+def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable[StoredRecord], int]]:
+    if not header.record_count:
+        yield (), 0
+        return
+    with open_slices(batch, header) as slices:
+        yield slices.records(), slices.size
 
 
 def document(record: StoredRecord, cut: int) -> dict[str, Any]:
-    """In the form of `flyq consume -f json`; `cut` tells the whole size of what was cut."""
+    """In the form of `flyq consume -f json`. `cut` has the size of a truncated field, or the number of headers."""
     found: dict[str, Any] = {"offset": record.offset, "timestamp": record.timestamp}
     sizes: dict[str, int] = {}
     for name, data in (("key", record.key), ("value", record.value)):
         found[name] = json_bytes(_shortened(data, cut))
-        if data is not None and len(data) > cut:
-            sizes[name] = len(data)
-    found["headers"] = [[name, json_bytes(_shortened(value, cut))] for name, value in record.headers]
+        if data is not None and len(whole(data)) > cut:
+            sizes[name] = len(whole(data))
+    found["headers"], room = [], max(cut, _MAX_HEADER_BYTES)
+    for name, value in record.headers:
+        if room <= 0:
+            sizes["headers"] = len(record.headers)
+            break
+        value = _shortened(value, cut)
+        found["headers"].append([name, json_bytes(value)])
+        room -= 100 + len(name) + len(value or b"")
     return {**found, "cut": sizes} if sizes else found
 
 
-def _shortened(data: bytes | None, most: int) -> bytes | None:
+def _contains(field: bytes, wanted: bytes) -> bool:
+    data = whole(field)
+    if isinstance(data, bytes):
+        return wanted in data
+    return any(wanted in bytes(data[at : at + MIB + len(wanted)]) for at in range(0, len(data), MIB))
+
+
+def _shortened(field: bytes | None, most: int) -> bytes | None:
     """Text is not cut inside a character."""
-    if data is None or len(data) <= most:
-        return data
+    if field is None:
+        return None
+    data = whole(field)
+    if len(data) <= most:
+        return bytes(data)
     end = most
     while end > max(0, most - 3) and data[end] & 0xC0 == 0x80:
         end -= 1
-    return data[:end] if data[end] & 0xC0 != 0x80 else data[:most]
+    return bytes(data[:end] if data[end] & 0xC0 != 0x80 else data[:most])
 
 
-def _size(record: dict[str, Any]) -> int:
-    """About what it holds as JSON."""
-    parts = [record["key"], record["value"], *(value for _, value in record["headers"])]
-    return 100 + sum(len(p["base64"] if isinstance(p, dict) else p) for p in parts if p is not None)
+def json_size(record: dict[str, Any]) -> int:
+    """Return the size of a record's JSON, in which a control character takes six bytes."""
+    return len(msgspec.json.encode(record))
 
 
 def _bytes(text: str) -> bytes:

@@ -23,7 +23,7 @@ from flyq.model.messages.history import GroupTrend
 from flyq.model.names import group_text, member_text
 from flyq.protocol import apis
 from flyq.records.header import ALL_FORMATS
-from flyq.records.reader import first_timestamp
+from flyq.records.slices import find_first_timestamp
 
 AT_ONCE = 16
 """Look-ups of one answer side by side: each may hold a batch."""
@@ -189,7 +189,7 @@ class RestGroups:
             if not len(data):
                 return lag, 0.0 if not lag else None, ""
             try:
-                written, offset = first_timestamp(data, offset)
+                written, offset = await find_first_timestamp(data, offset)
             except CorruptBatch as error:
                 return lag, None, error.message
             if written is not None:

@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of
 from flyq.gateway.responses import json_response
+from flyq.gateway.rest.browsing import document, json_size
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import InvalidRequest, error_from_code
-from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
+from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
+from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest, LookupResponse
 from flyq.protocol import apis
-from flyq.records.header import ALL_FORMATS
-from flyq.records.json_form import json_bytes, json_headers
-from flyq.records.reader import read_records
+from flyq.records import budget
+from flyq.records.header import ALL_FORMATS, iter_headers
+from flyq.records.slices import open_slices
 
 _SECONDS = 2.0
 """Then the page is given as it is, with a cursor."""
+_PAGE_BYTES = 8 * MIB
+"""The JSON of one page; one record may be more."""
+_FIELD_BYTES = 4 * MIB
+"""A longer key or value is truncated if it is also longer than its whole compressed batch."""
+_AT_ONCE = 4
 
 
 class RestLookup:
@@ -28,6 +35,7 @@ class RestLookup:
 
     def __init__(self, ask: RequestDispatcher) -> None:
         self._ask = ask
+        self._gate = asyncio.Semaphore(_AT_ONCE)
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/v1/topics/{name}/lookup", self.find)]
@@ -44,19 +52,25 @@ class RestLookup:
         loop = asyncio.get_running_loop()
         limit, deadline = template.limit, loop.time() + _SECONDS
         records: list[dict[str, Any]] = []
+        room = _PAGE_BYTES
         while at < len(numbers):
             template.partitions = [LookupPartition(topic.topic_id, numbers[at], start)]
             template.limit = limit - len(records)
-            found, payload = await self._ask(request, apis.LOOKUP, template, LookupResponse)
-            result = found.partitions[0]
-            if result.error:
-                raise error_from_code(result.error, result.message, result.details)
-            records += _documents(topic.name, numbers[at], result.offsets, payload)
+            async with self._gate:
+                found, payload = await self._ask(request, apis.LOOKUP, template, LookupResponse)
+                result = found.partitions[0]
+                if result.error:
+                    raise error_from_code(result.error, result.message, result.details)
+                taken, room = await _documents(result.offsets, payload, room)
+            records += [{"topic": topic.name, "partition": numbers[at], **record} for record in taken]
+            if len(taken) < len(result.offsets):
+                start = result.offsets[len(taken)] + int(template.newest_first)
+                break
             if result.next == ALL_FOUND:
                 at, start = at + 1, FROM_EDGE
             else:
                 start = result.next
-            if len(records) >= limit or loop.time() >= deadline:
+            if len(records) >= limit or room <= 0 or loop.time() >= deadline:
                 break
         cursor = f"{numbers[at]}:{start}" if at < len(numbers) else ""
         return json_response({"records": records, "cursor": cursor})
@@ -100,19 +114,30 @@ def _cursor(text: str, numbers: list[int]) -> tuple[int, int]:
     return numbers.index(int(partition)), int(start)
 
 
-def _documents(topic: str, partition: int, offsets: list[int], payload: Buffer) -> list[dict[str, Any]]:
-    """In the order of `offsets`, in the form of `flyq consume -f json`."""
-    wanted = set(offsets)
-    held = {record.offset: record for record in read_records(payload) if record.offset in wanted}
-    return [
-        {
-            "topic": topic,
-            "partition": partition,
-            "offset": offset,
-            "timestamp": held[offset].timestamp,
-            "key": json_bytes(held[offset].key),
-            "value": json_bytes(held[offset].value),
-            "headers": json_headers(held[offset].headers),
-        }
-        for offset in offsets
-    ]
+async def _documents(offsets: list[int], payload: Buffer, room: int) -> tuple[list[dict[str, Any]], int]:
+    """Return the leading matches that fit, and the remaining room. Batches are in the order of `offsets`."""
+    found: list[dict[str, Any]] = []
+    while len(found) < len(offsets) and room > 0:
+        taken, room = await budget.run(None, partial(_take, offsets[len(found) :], payload, room))
+        if not taken:
+            raise CorruptBatch(f"the lookup response has no record at offset {offsets[len(found)]}")
+        found += taken
+    return found, room
+
+
+def _take(offsets: list[int], payload: Buffer, room: int) -> tuple[list[dict[str, Any]], int]:
+    """Decode the matches of the first batches, stopping after a large one."""
+    found: list[dict[str, Any]] = []
+    decoded = 0
+    for at, header in iter_headers(payload):
+        wanted = [offset for offset in offsets[len(found) :] if header.base_offset <= offset < header.next_offset]
+        if not wanted:
+            continue
+        with open_slices(memoryview(payload)[at : at + header.size], header) as slices:
+            for record in slices.records_at(wanted):
+                found.append(document(record, max(_FIELD_BYTES, header.size)))
+                if (room := room - json_size(found[-1])) <= 0:
+                    return found, room
+            if (decoded := decoded + slices.size) >= _PAGE_BYTES:
+                break
+    return found, room

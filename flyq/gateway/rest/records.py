@@ -9,19 +9,21 @@ import asyncio
 import heapq
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of
 from flyq.gateway.responses import json_response
-from flyq.gateway.rest.browsing import Filter, Page, PageRequest, take, take_before
+from flyq.gateway.rest.browsing import Filter, Page, PageRequest, json_size, take, take_before
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
 from flyq.model.times import parse_time_ms
 from flyq.protocol import apis
+from flyq.records import budget
 from flyq.records.header import ALL_FORMATS
 
 MOST_RECORDS = 500
@@ -31,7 +33,9 @@ MOST_BYTES = MIB
 _SECONDS = 1.5
 """Then the page is given as it is: a filter may find nothing in a long log."""
 _AT_ONCE = 2
-"""Partitions that are read side by side, of all requests: each may hold a decompressed batch, and a page."""
+"""Requests that are served concurrently, and partitions that each of them reads concurrently."""
+_RESPONSE_BYTES = 8 * MIB
+"""The JSON of the records of all partitions; one record may be more."""
 _READ_BYTES = 256 * KIB
 _TIME = 2**53
 
@@ -66,9 +70,8 @@ class RestRecords:
         wanted = PageRequest(limit, cut, Filter.of(query))
         backwards = query.get("backwards") in ("1", "true")
         places = await self._places(request, query.get("from", "end" if backwards else "start"))
-        until = asyncio.get_running_loop().time() + _SECONDS
-        walk = self._backwards if backwards else self._forwards
-        pages = await asyncio.gather(*(walk(request, place, wanted, until) for place in places))
+        async with self._gate:
+            pages = await self._pages(request, places, wanted, backwards)
         records, following = _merged(places, pages, limit, backwards)
         name = request.match_info["name"]
         return json_response(
@@ -86,27 +89,30 @@ class RestRecords:
             }
         )
 
-    async def _forwards(self, request: web.Request, place: _ReadRange, wanted: PageRequest, until: float) -> Page:
-        page = Page([], place.at, 0)
+    async def _pages(
+        self, request: web.Request, places: list[_ReadRange], wanted: PageRequest, backwards: bool
+    ) -> list[Page]:
+        """Read the partitions, keeping only the records that can still be in the response."""
         loop = asyncio.get_running_loop()
-        async with self._gate:
-            while page.next < place.high and not page.is_full(wanted) and loop.time() < until:
-                data = await self._fetch(request, place, page.next)
-                if not len(data):
-                    break
-                page = await asyncio.to_thread(take, data, page, wanted, place.high)
-        return page
+        until = loop.time() + _SECONDS
+        pages = [Page([], place.at, 0) for place in places]
+        unread = enumerate(places)
+        step: Callable[[Buffer, Page, PageRequest, int], Page] = take_before if backwards else take
 
-    async def _backwards(self, request: web.Request, place: _ReadRange, wanted: PageRequest, until: float) -> Page:
-        page = Page([], place.at, 0)
-        loop = asyncio.get_running_loop()
-        async with self._gate:
-            while page.next > place.low and not page.is_full(wanted) and loop.time() < until:
-                data = await self._fetch(request, place, page.next, backwards=True)
-                if not len(data):
-                    break
-                page = await asyncio.to_thread(take_before, data, page, wanted, place.low)
-        return page
+        async def read() -> None:
+            for at, place in unread:
+                page, end = pages[at], place.low if backwards else place.high
+                while page.next != end and not page.is_full(wanted) and loop.time() < until:
+                    data = await self._fetch(request, place, page.next, backwards=backwards)
+                    if not len(data):
+                        break
+                    page = await budget.run(None, partial(step, data, page, wanted, end))
+                pages[at] = page
+                if sum(page.size for page in pages) > _RESPONSE_BYTES:
+                    pages[:] = _truncated(places, pages, wanted.limit, backwards)
+
+        await asyncio.gather(*(read() for _ in range(_AT_ONCE)))
+        return pages
 
     async def _fetch(self, request: web.Request, place: _ReadRange, offset: int, *, backwards: bool = False) -> Buffer:
         part = m.FetchPartition(place.topic_id, place.partition, offset, _READ_BYTES)
@@ -197,3 +203,21 @@ def _merged(
         else:
             following.append(place.at)
     return [{"partition": places[at].partition, **record} for _, at, record in chosen], following
+
+
+def _truncated(places: list[_ReadRange], pages: list[Page], limit: int, backwards: bool) -> list[Page]:
+    """Drop the records that come last in the merged order, until the rest fits into a response."""
+    count = size = 0
+    sizes: Counter[int] = Counter()
+    for record in _merged(places, pages, limit, backwards)[0]:
+        own = json_size(record)
+        if count and size + own > _RESPONSE_BYTES:
+            break
+        count, size = count + 1, size + own
+        sizes[record["partition"]] += own
+    records, following = _merged(places, pages, count, backwards)
+    taken = Counter(record["partition"] for record in records)
+    return [
+        Page(page.records[: taken[place.partition]], at, sizes[place.partition])
+        for place, page, at in zip(places, pages, following, strict=True)
+    ]

@@ -11,16 +11,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from importlib.util import find_spec
 from types import MappingProxyType
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import ConfigError, FlyqError, InvalidConfig, RejectedByValidator
+from flyq.model.errors import ConfigError, CorruptBatch, FlyqError, InvalidConfig, RejectedByValidator, UnsupportedCodec
 from flyq.model.nearest import did_you_mean
 from flyq.model.registry import entry_points
 from flyq.model.units import parse_stored_size
 from flyq.records.header import BatchHeader
+from flyq.records.layout import is_utf8
 from flyq.records.message import StoredRecord
-from flyq.records.reader import decode_records
+from flyq.records.reader import decode_records, stored_records
+from flyq.records.slices import LazyHeaders, open_slices, whole
 
 
 class ProducedBatch:
@@ -66,12 +68,8 @@ def require_keys(topic: str, batch: ProducedBatch) -> None:
 def require_utf8_keys(topic: str, batch: ProducedBatch) -> None:
     """`utf8-keys`: keys, where there are any, are UTF-8 text."""
     for record in batch.records:
-        if record.key is None:
-            continue
-        try:
-            str(record.key, "utf-8")
-        except UnicodeDecodeError:
-            raise rejected("utf8-keys", topic, record.offset, "has a key that is not UTF-8") from None
+        if record.key is not None and not is_utf8(whole(record.key)):
+            raise rejected("utf8-keys", topic, record.offset, "has a key that is not UTF-8")
 
 
 def check_record_count(topic: str, batch: ProducedBatch) -> None:
@@ -105,8 +103,11 @@ def limit_records(size: str) -> Validator:
 
     def check(topic: str, batch: ProducedBatch) -> None:
         for record in batch.records:
-            found = len(record.key or b"") + len(record.value or b"")
-            found += sum(len(name.encode()) + len(value or b"") for name, value in record.headers)
+            found = len(whole(record.key or b"")) + len(whole(record.value or b""))
+            if isinstance(headers := cast(object, record.headers), LazyHeaders):
+                found += sum(len(name) + len(value or b"") for name, value in headers.raw())
+            else:
+                found += sum(len(name.encode()) + len(value or b"") for name, value in record.headers)
             if found > most:
                 raise rejected(rule, topic, record.offset, f"has {found} bytes, {most} are allowed")
 
@@ -181,8 +182,23 @@ class ValidatorChain:
         view = memoryview(data)
         for at, header in batches:
             batch = ProducedBatch(view[at : at + header.size], header)
-            for rule in self.rules:
-                self._run(rule, topic, batch)
+            if self.isolated:  # in a process with its own memory limit
+                for rule in self.rules:
+                    self._run(rule, topic, batch)
+            else:
+                self._check_slices(topic, batch)
+
+    def _check_slices(self, topic: str, batch: ProducedBatch) -> None:
+        """Built-in rules look at each record on its own, so they can take a batch in slices."""
+        try:
+            with open_slices(batch.data, batch.header) as slices:
+                for header, columns, _ in slices:
+                    part = ProducedBatch(batch.data, header)
+                    part._records = stored_records(header, columns)
+                    for rule in self.rules:
+                        self._run(rule, topic, part)
+        except (CorruptBatch, UnsupportedCodec) as error:
+            raise RejectedByValidator(f"{self.rules[0]}: {error.message}", {"validator": self.rules[0]}) from None
 
     def _run(self, rule: str, topic: str, batch: ProducedBatch) -> None:
         try:

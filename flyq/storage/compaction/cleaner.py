@@ -15,8 +15,9 @@ import msgspec
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, StorageFull, UnsupportedCodec
 from flyq.records.header import BatchHeader
-from flyq.records.reader import decode_columns, record_offsets
+from flyq.records.reader import record_offsets
 from flyq.records.rewrite import emptied_batch
+from flyq.records.slices import Slice, open_slices
 from flyq.storage.compaction.key_map import MOST_SPAN, KeyMap, slots_for
 from flyq.storage.compaction.record_filter import CompactionFilter, Written
 from flyq.storage.compaction.strategy import fits
@@ -119,16 +120,28 @@ class CompactionPass:
             for header, batch in self._batches(segment, max(start, segment.base_offset)):
                 if header.next_offset - start >= MOST_SPAN:
                     return
-                newest = _newest(header, batch)
-                if not self._map.has_room(len(newest)):
+                if not self._learn_batch(header, batch):
                     if not len(self._map):
                         raise ValueError(
                             f"the key map of {self._map.size} bytes is too small for the keys of one batch"
                         )
                     return
-                self._map.put(newest)
                 self.report.keys = len(self._map)
                 self.below = header.next_offset
+
+    def _learn_batch(self, header: BatchHeader, batch: memoryview) -> bool:
+        """Add all keys of a batch, or return False if they may not fit. A batch that cannot be decoded has none."""
+        if not header.record_count:
+            return True
+        with contextlib.suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
+            if len(slices) > 1 and not self._map.has_room(header.record_count):
+                return False
+            for part in slices:
+                newest = _newest(part)
+                if not self._map.has_room(len(newest)):
+                    return False
+                self._map.put(newest)
+        return True
 
     # -- the segments ---------------------------------------------------------------------------------------
 
@@ -257,14 +270,9 @@ class CompactionPass:
             raise storage_error(error, f"reading {segment.path}") from error
 
 
-def _newest(header: BatchHeader, batch: memoryview) -> dict[bytes, int]:
-    """The newest offset of each key of a batch. One that cannot be decoded has none."""
-    if not header.record_count:
-        return {}
-    try:
-        columns = decode_columns(batch, header)
-    except (CorruptBatch, UnsupportedCodec):
-        return {}
+def _newest(part: Slice) -> dict[bytes, int]:
+    """The newest offset of each key."""
+    header, columns, _ = part
     if columns.keys is None:
         return {}
     newest = dict(zip(columns.keys, record_offsets(header, columns), strict=True))

@@ -14,6 +14,7 @@ from array import array
 from collections.abc import Iterable, Mapping, Sequence
 
 from flyq.model.limits import LEAST_COMPACTION_KEY_BYTES, MAX_RECORDS_PER_BATCH
+from flyq.records.slices import whole
 
 DIGEST = 12
 SLOT_SIZE = DIGEST + 4
@@ -100,6 +101,6 @@ class KeyMap:
                 result.append(key.ljust(_EXACT, b"\0") + tails[len(key)])
             else:
                 hasher = start()
-                hasher.update(key)
+                hasher.update(whole(key))
                 result.append(hasher.digest())
         return result

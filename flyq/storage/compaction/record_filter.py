@@ -9,15 +9,19 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Collection, Container, Sequence
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.builder import hole_batch
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader
-from flyq.records.reader import decode_columns, record_offsets
-from flyq.records.rewrite import emptied_batch, thin_batch
+from flyq.records.reader import record_offsets
+from flyq.records.rewrite import emptied_batch
+from flyq.records.slices import Slice, open_slices
+from flyq.records.thinning import thin_slices
 from flyq.storage.compaction.key_map import KeyMap
 
 _LONGEST_HOLE = 2**31 - 1
@@ -82,29 +86,34 @@ class CompactionFilter:
         return self._thin(header, batch)
 
     def _thin(self, header: BatchHeader, batch: memoryview) -> list[Written]:
-        try:
-            columns = decode_columns(batch, header)
-        except (CorruptBatch, UnsupportedCodec):  # only its producer can explain it
-            self.records_after += header.record_count
-            return self._put(header, batch, unchanged=True)
-        keys, values = columns.keys, columns.values
-        if keys is None:
-            self.records_after += header.record_count
-            return self._put(header, batch, unchanged=True)
-        offsets = record_offsets(header, columns)
-        newest = self._newest.newest(keys)
-        kept = [i for i, offset in enumerate(offsets) if newest[i] <= offset]
-        if None in values:
-            kept = self._without_expired(kept, offsets, keys, values)
-        self.records_after += len(kept)
-        if len(kept) == header.record_count:
-            return self._put(header, batch, unchanged=True)
-        if kept:
-            thin = thin_batch(batch, header, columns, kept)
-            return self._put(header, thin, max_timestamp=int.from_bytes(thin[35:43], "big"))
+        with ExitStack() as stack:
+            try:
+                slices = stack.enter_context(open_slices(batch, header))
+            except (CorruptBatch, UnsupportedCodec):  # only its producer can explain it
+                self.records_after += header.record_count
+                return self._put(header, batch, unchanged=True)
+            kept, first = array("i"), 0
+            for part in slices:
+                kept.extend([first + number for number in self._kept(part)])
+                first += part.header.record_count
+            self.records_after += len(kept)
+            if len(kept) == header.record_count:
+                return self._put(header, batch, unchanged=True)
+            if kept:
+                thin = thin_slices(batch, header, slices, kept)
+                return self._put(header, thin, max_timestamp=int.from_bytes(thin[35:43], "big"))
         if self._keeps_header(header):
             return self._put(header, emptied_batch(header))
         return self._dig(header)
+
+    def _kept(self, part: Slice) -> Sequence[int]:
+        keys, values = part.columns.keys, part.columns.values
+        if keys is None:
+            return range(len(values))
+        offsets = record_offsets(part.header, part.columns)
+        newest = self._newest.newest(keys)
+        kept = [i for i, offset in enumerate(offsets) if newest[i] <= offset]
+        return self._without_expired(kept, offsets, keys, values) if None in values else kept
 
     def _keeps_header(self, header: BatchHeader) -> bool:
         return header.base_offset in self._protected or header.producer_id in self._evicted

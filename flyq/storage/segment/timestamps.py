@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.header import BatchHeader
-from flyq.records.reader import decode_columns, record_offsets, record_timestamps
+from flyq.records.slices import offsets_and_timestamps, open_slices
 from flyq.storage.segment.scan import BASE, MAX_TIMESTAMP, Fields
 from flyq.storage.segment.segment import Segment
 
@@ -30,12 +30,10 @@ def _first_in_batch(
     if not header.record_count:
         return None
     try:
-        columns = decode_columns(batch, header)
+        with open_slices(batch, header) as slices:
+            records = offsets_and_timestamps(slices)
+            return next(((at, time) for at, time in records if time >= timestamp_ms and start <= at < end), None)
     except (CorruptBatch, UnsupportedCodec):
         # a body that only its producer can explain: the header is all there is to go by
         offset = max(header.base_offset, start)
         return (offset, header.max_timestamp) if offset < min(header.next_offset, end) else None
-    for offset, timestamp in zip(record_offsets(header, columns), record_timestamps(header, columns), strict=True):
-        if timestamp >= timestamp_ms and start <= offset < end:
-            return offset, timestamp
-    return None

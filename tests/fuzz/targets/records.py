@@ -11,8 +11,9 @@ from flyq.records.body import decode_body, encode_body
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import compress, decompress, is_known, plain_size
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
-from flyq.records.reader import decode_columns, decode_records, first_timestamp
+from flyq.records.reader import decode_columns, decode_records
 from flyq.records.rewrite import thin_batch
+from flyq.records.slices import first_timestamp
 from flyq.records.validation import check_produced
 from tests.fuzz.target import CBOR, Target
 from tests.support.kafka_batches import checked_records

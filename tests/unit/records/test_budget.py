@@ -68,7 +68,7 @@ def test_a_declared_size_above_the_limit_is_refused_without_waiting():
             pass
 
     with pytest.raises(CorruptBatch, match="more than the limit"):
-        budget._attempt(work, None)
+        budget.attempt(work)
 
 
 async def test_waiting_work_occupies_no_thread_and_runs_in_order():

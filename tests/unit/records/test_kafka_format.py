@@ -21,8 +21,9 @@ from flyq.records.compression import codec_name, codec_number
 from flyq.records.conversion import Part, convert
 from flyq.records.header import CONTROL, HEADER_SIZE, HOLE, TRANSACTIONAL, check_batch, parse_header
 from flyq.records.message import StoredRecord
-from flyq.records.reader import decode_columns, first_timestamp, read_records
+from flyq.records.reader import decode_columns, read_records
 from flyq.records.rewrite import emptied_batch, thin_batch
+from flyq.records.slices import first_timestamp
 from flyq.records.validation import check_produced
 from tests.fuzz.targets.kafka_records import BODIES, scanned, transcoded
 from tests.support.kafka_batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample

@@ -68,7 +68,7 @@ async def test_busy_threads_delay_no_other_reader(
     handler: FetchHandler, partition: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     release = threading.Event()
-    monkeypatch.setattr(converter, "convert", lambda *arguments: release.wait(60) and convert(*arguments))
+    monkeypatch.setattr(converter, "convert", lambda *given, **named: release.wait(60) and convert(*given, **named))
     partition.append(batch(0, codec="zstd"))
     waiting = [fetch(handler) for _ in range(10)]
     await asyncio.sleep(0)

@@ -1,0 +1,265 @@
+"""Locates the records of a plain body without decoding them, so that parts of a large body can be used on their own."""
+
+from __future__ import annotations
+
+import codecs
+import struct
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple, TypeAlias
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch
+from flyq.model.limits import KIB, MAX_HEADER_PAIRS_PER_BATCH, MAX_HEADERS_PER_RECORD
+from flyq.records.body import ARRAY, item_head
+from flyq.records.compression import blocks
+from flyq.records.kafka_body import _read_varint, _varint
+
+_BYTES, _TEXT = 2, 3
+_NULL, _PAIR, _FIVE = b"\xf6", b"\x82", b"\x85"
+_TIMESTAMP, _OFFSET = struct.Struct("<q"), struct.Struct("<i")
+
+RawHeaders: TypeAlias = Iterator[tuple[memoryview, memoryview | None]]
+
+
+class RawRecord(NamedTuple):
+    """A record as views of its body. `timestamp` and `offset` are deltas, and `headers` starts a new iteration."""
+
+    timestamp: int
+    offset: int
+    key: memoryview | None
+    value: memoryview | None
+    header_count: int
+    headers: Callable[[], RawHeaders]
+
+
+class KafkaLayout:
+    """A magic 2 body. Methods raise `CorruptBatch`."""
+
+    def __init__(self, body: memoryview, count: int) -> None:
+        self._body = body
+        self._starts = array("I", [0])
+        at = 0
+        for number in range(count):
+            length, at = _kafka_number(body, at)
+            at += length
+            if length <= 0 or at > len(body):
+                raise CorruptBatch(f"record {number} of {count} is truncated")
+            self._starts.append(at)
+        if at != len(body):
+            raise CorruptBatch(f"{len(body) - at} bytes follow the last record")
+
+    def position(self, number: int) -> int:
+        """Return the size of the records before a record."""
+        return self._starts[number]
+
+    def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
+        """Return the pieces of a body that has only the given records."""
+        return (self._body[self._starts[run.start] : self._starts[run.stop]] for run in runs)
+
+    def record(self, number: int) -> RawRecord:
+        """Validate one record."""
+        data = self._body[self._starts[number] : self._starts[number + 1]]
+        timestamp, at = _kafka_number(data, _kafka_number(data, 0)[1] + 1)
+        offset, at = _kafka_number(data, at)
+        key, at = _kafka_field(data, at)
+        value, at = _kafka_field(data, at)
+        count, start = _kafka_number(data, at)
+        if not 0 <= count <= MAX_HEADER_PAIRS_PER_BATCH:
+            raise CorruptBatch(f"record {number} declares {count} headers")
+
+        def headers() -> RawHeaders:
+            at = start
+            for _ in range(count):
+                name, at = _kafka_field(data, at)
+                content, at = _kafka_field(data, at)
+                if name is None:
+                    raise CorruptBatch(f"a header name of record {number} is null")
+                yield name, content
+            if at != len(data):
+                raise CorruptBatch(f"record {number} is shorter than it declares")
+
+        for _ in headers():
+            pass
+        return RawRecord(timestamp, offset, key, value, count, headers)
+
+
+class NativeLayout:
+    """A magic 3 body. Methods raise `CorruptBatch`."""
+
+    def __init__(self, body: memoryview, count: int) -> None:
+        if body[:1] != _FIVE:
+            raise CorruptBatch("a batch body must be an array of five columns")
+        self._body, self._pairs = body, 0
+        self._timestamps, at = _string(body, 1, _BYTES)
+        keys, at = self._column(at, count, self._skip_string)
+        values, at = self._column(at, count, self._skip_string)
+        headers, at = self._column(at, count, self._skip_headers)
+        self._columns = keys, values, headers
+        self._offsets, at = _string(body, at, _BYTES)
+        if at != len(body):
+            raise CorruptBatch(f"{len(body) - at} bytes follow the columns of a batch body")
+        for column, width in ((self._timestamps, _TIMESTAMP.size), (self._offsets, _OFFSET.size)):
+            if values is None or (column is not None and len(column) != width * count):
+                raise CorruptBatch(f"a column does not contain {count} entries")
+
+    @property
+    def has_offsets(self) -> bool:
+        """Whether the offsets are stored, as opposed to consecutive."""
+        return self._offsets is not None
+
+    def position(self, number: int) -> int:
+        """Return a measure that grows by the size of each record's key, value and headers."""
+        return sum([starts[number] for starts in self._columns if starts is not None])
+
+    def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
+        """Return the pieces of a body that has only the given records. Iterates over `runs` repeatedly."""
+        count = sum(map(len, runs))
+        yield _FIVE + (_NULL if self._timestamps is None else item_head(_BYTES, _TIMESTAMP.size * count))
+        if self._timestamps is not None:
+            yield from (self._timestamps[_TIMESTAMP.size * run.start : _TIMESTAMP.size * run.stop] for run in runs)
+        for starts in self._columns:
+            yield _NULL if starts is None else item_head(ARRAY, count)
+            if starts is not None:
+                yield from (self._body[starts[run.start] : starts[run.stop]] for run in runs)
+        yield item_head(_BYTES, _OFFSET.size * count)
+        for run in runs:
+            if self._offsets is None:
+                yield from map(_OFFSET.pack, run)
+            else:
+                yield self._offsets[_OFFSET.size * run.start : _OFFSET.size * run.stop]
+
+    def record(self, number: int) -> RawRecord:
+        """Validate one record."""
+        body, timestamps, offsets = self._body, self._timestamps, self._offsets
+        key, value = (starts and _string(body, starts[number], _BYTES)[0] for starts in self._columns[:2])
+        count, start = (0, 0) if self._columns[2] is None else _head(body, self._columns[2][number], ARRAY)
+
+        def headers() -> RawHeaders:
+            at = start
+            for _ in range(count or 0):
+                name, at = _string(body, at + 1, _TEXT)
+                content, at = _string(body, at, _BYTES)
+                assert name is not None
+                yield name, content
+
+        if not all(is_utf8(name) for name, _ in headers()):
+            raise CorruptBatch(f"a header name of record {number} is not UTF-8")
+        return RawRecord(
+            0 if timestamps is None else _TIMESTAMP.unpack_from(timestamps, _TIMESTAMP.size * number)[0],
+            number if offsets is None else _OFFSET.unpack_from(offsets, _OFFSET.size * number)[0],
+            key if isinstance(key, memoryview) else None,
+            value if isinstance(value, memoryview) else None,
+            count or 0,
+            headers,
+        )
+
+    def _column(self, at: int, count: int, skip: Callable[[int], int]) -> tuple[array[int] | None, int]:
+        declared, at = _head(self._body, at, ARRAY)
+        if declared is None:
+            return None, at
+        if declared != count:
+            raise CorruptBatch(f"a column declares {declared} entries, but the batch has {count} records")
+        starts = array("I", [at])
+        for _ in range(count):
+            starts.append(at := skip(at))
+        return starts, at
+
+    def _skip_string(self, at: int) -> int:
+        size, at = _head(self._body, at, _BYTES)
+        return at + (size or 0)
+
+    def _skip_headers(self, at: int) -> int:
+        count, at = _head(self._body, at, ARRAY)
+        self._pairs += count or 0
+        if (count or 0) > MAX_HEADERS_PER_RECORD or self._pairs > MAX_HEADER_PAIRS_PER_BATCH:
+            raise CorruptBatch(f"too many headers: {count} in one record, at least {self._pairs} in the batch")
+        for _ in range(count or 0):
+            size, following = _head(self._body, at + 1, _TEXT)
+            if self._body[at] != _PAIR[0] or size is None:
+                raise CorruptBatch("the headers column must contain only [name, value] pairs")
+            at = self._skip_string(following + size)
+        return at
+
+
+def kafka_pieces(record: RawRecord) -> Iterator[Buffer]:
+    """Encode one record as a magic 2 body."""
+
+    def sized(field: memoryview | None) -> tuple[Buffer, ...]:
+        return (_varint(-1),) if field is None else (_varint(len(field)), field)
+
+    def fields() -> Iterator[Buffer]:
+        yield b"\0" + _varint(record.timestamp) + _varint(record.offset)
+        yield from (*sized(record.key), *sized(record.value), _varint(record.header_count))
+        for name, value in record.headers():
+            yield from (*sized(name), *sized(value))
+
+    yield _varint(sum(map(len, fields())))
+    yield from fields()
+
+
+def native_pieces(record: RawRecord) -> Iterator[Buffer]:
+    """Encode one record as a magic 3 body. Invalid UTF-8 in a header name is replaced with U+FFFD."""
+
+    def sized(field: Buffer | None) -> tuple[Buffer, ...]:
+        return (_NULL,) if field is None else (item_head(_BYTES, len(field)), field)
+
+    def repaired(name: memoryview) -> Iterator[bytes]:
+        return map(str.encode, codecs.iterdecode(blocks([name]), "utf-8", "replace"))
+
+    one = item_head(ARRAY, 1)
+    yield from (_FIVE, *sized(_TIMESTAMP.pack(record.timestamp)), one, *sized(record.key), one, *sized(record.value))
+    yield one + item_head(ARRAY, record.header_count) if record.header_count else _NULL
+    for name, value in record.headers():
+        yield _PAIR + item_head(_TEXT, sum(map(len, repaired(name))))
+        yield from repaired(name)
+        yield from sized(value)
+    yield from sized(_OFFSET.pack(record.offset))
+
+
+def is_utf8(data: Buffer) -> bool:
+    """Check text of any size without copying all of it."""
+    try:
+        if len(data) <= 64 * KIB:
+            str(data, "utf-8")
+        else:
+            deque(codecs.iterdecode(blocks([data]), "utf-8"), maxlen=0)
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _kafka_number(data: memoryview, at: int) -> tuple[int, int]:
+    try:
+        return _read_varint(data, at)
+    except (IndexError, ValueError):
+        raise CorruptBatch("a record is truncated or has an invalid varint") from None
+
+
+def _kafka_field(data: memoryview, at: int) -> tuple[memoryview | None, int]:
+    size, at = _kafka_number(data, at)
+    if not -1 <= size <= len(data) - at:
+        raise CorruptBatch(f"a field declares {size} bytes, and {len(data) - at} remain")
+    return (None, at) if size < 0 else (data[at : at + size], at + size)
+
+
+def _head(body: memoryview, at: int, major: int) -> tuple[int | None, int]:
+    """Return the length of a CBOR item (None for null) and the position after its head."""
+    first = body[at] if at < len(body) else 0
+    if first == _NULL[0]:
+        return None, at + 1
+    size, at = first - (major << 5), at + 1
+    if not 0 <= size <= 27:
+        raise CorruptBatch("a batch body is truncated or has an item of the wrong type")
+    if size >= 24:
+        width = 1 << size - 24
+        size, at = int.from_bytes(body[at : at + width]), at + width
+    if at + size > len(body):
+        raise CorruptBatch("a batch body is truncated")
+    return size, at
+
+
+def _string(body: memoryview, at: int, major: int) -> tuple[memoryview | None, int]:
+    size, at = _head(body, at, major)
+    return (None, at) if size is None else (body[at : at + size], at + size)

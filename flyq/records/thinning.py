@@ -1,0 +1,56 @@
+"""Removes records from a batch of any size within the memory budget (S8)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import compress
+
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import RecordTooLarge
+from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.records.bounded import build_batch
+from flyq.records.compression import codec_number
+from flyq.records.header import BatchHeader
+from flyq.records.rewrite import thin_batch
+from flyq.records.slices import Slices, offsets_and_timestamps
+
+
+def thin_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
+    """Like `thin_batch`, for an open batch."""
+    if slices.layout is None:
+        return thin_batch(batch, header, slices[0].columns, list(kept))
+    thin = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))
+    for codec in (header.codec, codec_number("zstd")):
+        if (result := build_batch(thin, slices.layout.select(_Runs(kept)), codec)) is not None:
+            return result
+    raise RecordTooLarge(
+        f"the batch at offsets {header.base_offset} to {header.last_offset} would exceed the limit of "
+        f"{MAX_BATCH_BYTES} bytes after compaction"
+    )
+
+
+def _max_timestamp(header: BatchHeader, slices: Slices, kept: Sequence[int]) -> int:
+    wanted, largest = bytearray(header.record_count), 0
+    for number in kept:
+        wanted[number] = True
+    for _, timestamp in compress(offsets_and_timestamps(slices), wanted):
+        if not 0 <= timestamp < 2**63:  # Kafka records may have no timestamp, and a stored body may hold any delta
+            return header.max_timestamp
+        largest = max(largest, timestamp)
+    return largest
+
+
+class _Runs:
+    """Increasing numbers as ranges, computed on each iteration because there may be half a million."""
+
+    def __init__(self, numbers: Sequence[int]) -> None:
+        self._numbers = numbers
+
+    def __iter__(self) -> Iterator[range]:
+        start = stop = self._numbers[0]
+        for number in self._numbers:
+            if number != stop:
+                yield range(start, stop)
+                start = number
+            stop = number + 1
+        yield range(start, stop)
