@@ -201,7 +201,7 @@ class Converter:
             read = result = None
         async with self._jobs:
             if read is None:
-                read = await _completed(again())
+                read = await completed(again())
             if not len(read.data):
                 return read
             done = await self._run(partial(work, read.data, min(max_bytes, self._allowance())))
@@ -209,7 +209,7 @@ class Converter:
             return done
         read = result = None
         async with self._large_job:  # not one of `_jobs`, so that other conversions continue
-            read = await _completed(again())
+            read = await completed(again())
             if not len(read.data):
                 return read
             return await _run_large(partial(work, read.data, min(max_bytes, self._allowance())))
@@ -270,7 +270,8 @@ class Converter:
                 at = parts[0].base_offset - 1 if descending else parts[-1].next_offset
 
 
-async def _completed(result: Read | asyncio.Future[Any]) -> Read:
+async def completed(result: Read | asyncio.Future[Any]) -> Read:
+    """Wait for a read if it is a future."""
     return cast(Read, await result) if isinstance(result, asyncio.Future) else result
 
 

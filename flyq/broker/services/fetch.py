@@ -4,7 +4,7 @@ A fetch of one partition with data in memory completes synchronously. Otherwise 
 turn, using a worker for cold reads. With too little data it sleeps, without polling, until a high watermark advances, a
 partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format.
 
-Memory is bounded: a response exceeds `max_bytes` by at most one batch; a sleeping fetch holds no data and reads it
+Memory is bounded: only the first batch of a response may exceed a limit; a sleeping fetch holds no data and reads it
 again; fetches that wake together read in turn, after earlier responses are sent; and while slow clients exhaust the
 response budget, responses carry no records.
 """
@@ -21,6 +21,8 @@ from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsP
 from flyq.broker.services.context import LogContext, Read, ServedPartition
 from flyq.broker.services.converter import RESPONSE_BYTES, ConvertedRead, Converter
 from flyq.broker.services.divergence import check_position
+from flyq.broker.services.empty_batches import has_no_records, read_to_records
+from flyq.broker.services.fetch_limits import OversizedBatches, partition_limit
 from flyq.broker.services.partition_errors import refusal
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
@@ -44,6 +46,9 @@ _BYTES_PER_TURN = MIB
 _COST_OF_A_LOOK = 8 * KIB
 """One turn of the event loop gives sleepers about 1 MiB, or 128 looks."""
 
+_MAX_DISCARDED = 4 * MIB
+"""A fetch is answered once it has read this much in batches that exceed their partition's limit."""
+
 MAX_WAIT_MS = 60_000
 """A longer `max_wait_ms` is cut to this: an idle consumer asks again once a minute."""
 MAX_MIN_BYTES = MIB
@@ -60,6 +65,7 @@ class FetchHandler:
         self._partitions = context.partitions
         self._metrics = context.metrics
         self.converter = Converter(lambda: context.answer_allowance())
+        self.oversized = OversizedBatches()
         self.sleeping: set[WaitingFetch] = set()
         self._awake: deque[WaitingFetch] = deque()
         self._pump: asyncio.Handle | None = None
@@ -116,13 +122,14 @@ class FetchHandler:
             return WaitingFetch(self, message, max_bytes).start((partition, result))
         data = result.data
         size = len(data)
-        if message.max_wait_ms and (not size or size < message.min_bytes):
+        if (message.max_wait_ms and (not size or size < message.min_bytes)) or has_no_records(data):
             return WaitingFetch(self, message, max_bytes).start((partition, result))
         return Reply(FetchResponse([self.found(wanted, partition, size)]), (data,) if size else ())
 
     def found(self, wanted: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
         """The result of a partition that could be read."""
         if size:
+            self.oversized.remove(wanted)
             self._metrics.topic(partition.topic).sent_bytes.value += size
         return FetchResult(
             topic_id=wanted.topic_id,
@@ -171,6 +178,8 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
                 found = await partition.read_backwards(wanted.offset, room, wanted.leader_epoch)
                 found = await handler.converter.backwards(partition.id, found, wanted.offset, room, message.formats)
             size = sum(map(len, found))
+            if payload and size > min(left, partition_limit(wanted, size)):
+                found, size, left = [], 0, 0
             results.append(handler.found(wanted, partition, size))
         except FlyqError as error:
             results.append(handler.failed(wanted, error))
@@ -183,7 +192,7 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
 class _Slot:
     """One partition of a fetch: where it is read next, and what was read so far."""
 
-    __slots__ = ("error", "idle", "next_offset", "partition", "pieces", "size", "wanted")
+    __slots__ = ("error", "has_records", "idle", "next_offset", "partition", "pieces", "scanned", "size", "wanted")
 
     def __init__(self, wanted: FetchPartition) -> None:
         self.wanted = wanted
@@ -191,6 +200,9 @@ class _Slot:
         self.next_offset = wanted.offset
         self.pieces: list[Buffer] = []
         self.size = 0
+        self.has_records = False
+        self.scanned = False
+        """The read in flight is that of `read_to_records`."""
         self.idle = False
         """The partition has not changed since the fetch began to sleep."""
         self.error: FlyqError | None = None
@@ -208,7 +220,9 @@ class WaitingFetch:
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
         self._loop = asyncio.get_running_loop()
         self._reply: EagerFuture[Reply | None] = EagerFuture(loop=self._loop)
-        self._total = 0
+        self._total = self._discarded = 0
+        self._first = 0  # the slots before it get nothing, so that an oversized batch is first in the response
+        self._limit = max_bytes
         self._dropped = False  # what was read before sleeping is no longer here ...
         self._final = False  # ... and is being read again, to be answered
         self._failed = False
@@ -235,7 +249,8 @@ class WaitingFetch:
                 self._read_from(1)
         else:
             self._find_partitions()
-            self._read_from(0)
+            self._first = self._handler.oversized.take_turn(slot.wanted for slot in self._slots)
+            self._read_from(self._first)
         if not self._reply.done():
             self._handler.sleeping.add(self)
             self._reply.add_done_callback(self._clean_up)  # also when the caller gives up
@@ -270,10 +285,13 @@ class WaitingFetch:
         """Read slots in order until the answer is full; a cold read continues here when it is done."""
         self._reading = True
         for at in range(start, len(self._slots)):
-            if self._total >= self._max_bytes and self._total:
+            if self._total and (self._total >= self._max_bytes or self._discarded >= _MAX_DISCARDED):
                 break
             slot = self._slots[at]
             if slot.idle:
+                continue
+            if self._total and not slot.size and self._handler.oversized.size(slot.wanted) > slot.wanted.max_bytes:
+                self._discarded += 1
                 continue
             try:
                 result = self._read(slot)
@@ -282,15 +300,29 @@ class WaitingFetch:
                 continue
             if result is not None and self._goes_on_later(at, result):
                 return
+        if self._first and not self._total:  # its batch is gone
+            self._first = 0
+            self._read_from(0)
+            return
         self._reading = False
         self._answer_or_sleep()
 
     def _goes_on_later(self, at: int, result: Read | asyncio.Future[Any]) -> bool:
         """Take what slot `at` gave; True when it is a cold read, which goes on by itself when it is done."""
+        slot = self._slots[at]
         if isinstance(result, asyncio.Future):
-            result.add_done_callback(lambda done: self._cold_done(at, done))
+            result.add_done_callback(partial(self._cold_done, at))
             return True
-        self._take(self._slots[at], result)
+        assert slot.partition is not None
+        if not slot.has_records and has_no_records(result.data):
+            if result.next_offset < slot.partition.high_watermark and not slot.scanned:
+                slot.scanned = True
+                extended = read_to_records(result, partial(self._read_at, slot), self._room(slot))
+                return self._goes_on_later(at, self._loop.create_task(extended))
+        elif len(result.data):
+            slot.has_records = True
+        slot.scanned = False
+        self._take(slot, result)
         return False
 
     def _read(self, slot: _Slot) -> Read | asyncio.Future[Any] | None:
@@ -299,8 +331,12 @@ class WaitingFetch:
         if partition is None or slot.error is not None or (room <= 0 and slot.size):
             return None
         epoch = slot.wanted.last_epoch if not slot.size else NO_EPOCH
+        return self._read_at(slot, slot.next_offset, max(room, 0), epoch)
+
+    def _read_at(self, slot: _Slot, offset: int, size: int, epoch: int = NO_EPOCH) -> Read | asyncio.Future[Any]:
+        assert slot.partition is not None
         return self._handler.converter.read(
-            partition, slot.next_offset, max(room, 0), slot.wanted.leader_epoch, epoch, self._formats
+            slot.partition, offset, size, slot.wanted.leader_epoch, epoch, self._formats
         )
 
     def _room(self, slot: _Slot) -> int:
@@ -316,8 +352,8 @@ class WaitingFetch:
             return
         if error is not None:
             self._fail(self._slots[at], error)
-        elif not done.cancelled():
-            self._take(self._slots[at], done.result())
+        elif not done.cancelled() and self._goes_on_later(at, done.result()):
+            return
         self._go_on(at + 1)
 
     def _go_on(self, start: int) -> None:
@@ -331,7 +367,9 @@ class WaitingFetch:
 
     def _take(self, slot: _Slot, result: Read) -> None:
         size = len(result.data)
-        if size:
+        if size and self._total and not self._fits(slot, size):
+            self._discard(slot, size)
+        elif size:
             slot.pieces.append(result.data)
             slot.size += size
             slot.next_offset = result.next_offset
@@ -342,6 +380,14 @@ class WaitingFetch:
                 if self._converted >= RESPONSE_BYTES or self._handler.converter.is_busy:
                     self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total))
 
+    def _fits(self, slot: _Slot, size: int) -> bool:
+        return slot.size + size <= partition_limit(slot.wanted, size) and self._total + size <= self._max_bytes
+
+    def _discard(self, slot: _Slot, size: int) -> None:
+        self._discarded += size if self._total + size <= self._max_bytes else _MAX_DISCARDED
+        if not slot.size and size > min(partition_limit(slot.wanted, size), self._limit):
+            self._handler.oversized.add(slot.wanted, size)
+
     def _fail(self, slot: _Slot, error: FlyqError) -> None:
         slot.error = error
         self._failed = True
@@ -350,6 +396,7 @@ class WaitingFetch:
 
     def _answer_or_sleep(self) -> None:
         ready = self._final or self._failed or self._over or (self._total and self._total >= self._min_bytes)
+        ready = ready or self._discarded > 0 or self._first > 0  # more is available than the response may have
         # a slot that is full would wake us at once, for nothing
         if ready or not (watched := [slot for slot in self._slots if not slot.size or self._room(slot) > 0]):
             self._answer()
@@ -406,6 +453,9 @@ class WaitingFetch:
         if self._dropped and not self._final:
             self._read_again_from_the_start()
             return
+        for slot in self._slots[: self._first]:
+            if slot.partition is not None and slot.partition.high_watermark > slot.wanted.offset:
+                self._handler.oversized.add(slot.wanted)
         results, payload = [], []
         for slot in self._slots:
             if slot.error is not None and not slot.size:
@@ -425,9 +475,10 @@ class WaitingFetch:
         self._read_from(0)
 
     def _forget_read(self) -> None:
-        self._total = self._converted = 0
+        self._total = self._converted = self._discarded = 0
         for slot in self._slots:
             slot.size, slot.next_offset, slot.pieces, slot.idle = 0, slot.wanted.offset, [], False
+            slot.has_records = slot.scanned = False
 
     def _cancel_watches(self) -> None:
         for watch in self._watches:

@@ -67,7 +67,7 @@ def _read_topic(call: Call, reader: Reader) -> _Topic:
     if call.version < 9:
         rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
     partitions = [
-        m.KafkaFetchPartition(topic_id, number, offset, size if size > 0 else 0, epoch)
+        m.KafkaFetchPartition(topic_id, number, offset, size if size > m.ONE_BATCH else 0, epoch)
         for number, epoch, offset, size in rows
     ]
     reader.tags()

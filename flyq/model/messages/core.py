@@ -291,8 +291,12 @@ class ProduceResponse(Message):
 # -- fetch (7) --------------------------------------------------------------------------------------------
 
 
+ONE_BATCH = 1
+"""As a partition's `max_bytes`: one batch, limited only by the request's `max_bytes`."""
+
+
 class FetchPartition(PartitionRef):
-    """From `offset` on, about `max_bytes`. `last_epoch` is the epoch of the last record read (C3). Without
+    """From `offset` on, up to `max_bytes`. `last_epoch` is the epoch of the last record read (C3). Without
     one, `position_epoch` is a leader epoch in which `offset` was valid."""
 
     offset: Id = 0
@@ -308,7 +312,7 @@ class KafkaFetchPartition(FetchPartition):
 
 class FetchRequest(Message):
     """Answered when `min_bytes` are there, or after `max_wait_ms`, or at once when a partition has an error. Batches
-    are whole: the first one comes even when it is larger than `max_bytes`. `backwards`: at once what comes right before
+    are whole: only the first in the response may exceed a `max_bytes`. `backwards`: at once what comes right before
     each `offset`, as far back as there is room, oldest first."""
 
     partitions: Annotated[list[FetchPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]

@@ -10,11 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.gateway.rest import browsing
+from flyq.gateway.rest import browsing, lookup, records
 from flyq.gateway.rest.browsing import Filter, Page, PageRequest, take, take_before
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
 from flyq.model.messages import core as m
+from flyq.model.messages.lookup import ALL_FOUND, LookupResponse, LookupResult
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import encode_batch
@@ -172,10 +173,45 @@ def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     page = take(data, Page([], 0, 0), PageRequest(100, MIB), 20)
     assert 2 <= len(page.records) < 6
     assert page.next == len(page.records), "the next page goes on behind it"
-    newest = take(data, Page([], 0, 0), PageRequest(100, MIB), 20, newest=True)
-    assert newest.records[-1]["offset"] == 19
+    newest = take_before(data, Page([], 20, 0), PageRequest(100, MIB), 0)
+    assert newest.records[0]["offset"] == 19
     assert len(newest.records) < 12
-    assert newest.next == newest.records[0]["offset"], "and there the next page ends"
+    assert newest.next == newest.records[-1]["offset"], "and there the next page ends"
+
+
+@pytest.mark.parametrize("backwards", [0, 1])
+async def test_a_response_is_bounded_over_all_partitions(door: Any, monkeypatch: pytest.MonkeyPatch, backwards: int):
+    monkeypatch.setattr(records, "_RESPONSE_BYTES", 1000)
+    Log(door, 5, 2, 5)
+    assert 0 < len((await read(door, limit=500, backwards=backwards))["records"]) < 15
+    assert sorted(await read_all(door, limit=500, backwards=backwards)) == [(p, n) for p in range(5) for n in range(10)]
+
+
+def test_a_filter_sees_all_of_a_large_value() -> None:
+    data = encode_batch([1], None, [bytes(3 * MIB - 3) + b"needle"], codec=2)
+    (found,) = take(data, Page([], 0, 0), PageRequest(1, 10, Filter(value=b"needle")), 1).records
+    assert (found["value"], found["cut"]) == ("\0" * 10, {"value": 3 * MIB + 3})
+
+
+@pytest.mark.parametrize("order", ["oldest", "newest"])
+async def test_a_lookup_page_is_bounded_and_continues(door: Any, monkeypatch: pytest.MonkeyPatch, order: str) -> None:
+    monkeypatch.setattr(lookup, "_PAGE_BYTES", 500)
+    log = Log(door, 1, 2, 5)
+
+    def answer(request: Request) -> Reply:
+        if request.api is not apis.LOOKUP:
+            return log.answer(request)
+        start, way = request.message.partitions[0].start, -1 if order == "newest" else 1
+        offsets = list(range(10) if start < 0 else range(start, 10) if way > 0 else range(start))[::way]
+        return Reply(LookupResponse([LookupResult(offsets=offsets, next=ALL_FOUND)]), log.batches[0][::way])
+
+    door.answer, pages, cursor = answer, [], ""
+    while cursor or not pages:
+        _, body = await door.get(f"/v1/topics/t/lookup?field=key&prefix=1&order={order}&cursor={cursor}")
+        pages.append([record["offset"] for record in json.loads(body)["records"]])
+        cursor = json.loads(body)["cursor"]
+    assert len(pages) > 1
+    assert [offset for page in pages for offset in page] == sorted(range(10), reverse=order == "newest")
 
 
 def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:

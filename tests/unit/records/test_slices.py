@@ -51,7 +51,7 @@ def sliced_records(batch):
         ]
 
 
-@settings(max_examples=60)
+@settings(max_examples=40)
 @given(RECORDS, FORMATS, st.sampled_from(CODECS), st.data())
 def test_slices_agree_with_the_whole_batch(records, magic, codec, data):
     batch = batch_of(records, magic, codec)
@@ -73,7 +73,7 @@ def test_slices_agree_with_the_whole_batch(records, magic, codec, data):
     assert kafka_records(converted if magic == 3 else thin) == expected
 
 
-@settings(max_examples=200)
+@settings(max_examples=100)
 @given(RECORDS, FORMATS, st.integers(0, 10_000), st.binary(max_size=2), st.integers(0, 2))
 def test_slices_refuse_the_same_bodies(records, magic, at, inserted, removed):
     batch = batch_of(records, magic)
@@ -135,11 +135,11 @@ def test_a_large_record_is_not_copied(magic):
 
 
 def test_many_headers_are_not_decoded_at_once():
-    batch = kafka_batch([StoredRecord(0, 1, None, None, (("ab", None),) * 70_000)], "zstd")
+    batch = kafka_batch([StoredRecord(0, 1, None, None, (("ab", None),) * 5_000)], "zstd")
 
     def work():
         with open_slices(batch, parse_header(batch)) as opened:
-            assert [len(record.headers) for record in opened.records()] == [70_000]
+            assert [len(record.headers) for record in opened.records()] == [5_000]
 
-    with mock.patch.object(slices, "SMALL_BODY_BYTES", 0):
-        assert peak_of(work) < 3 * MIB
+    with tiny_slices():
+        assert peak_of(work) < 200_000

@@ -12,8 +12,10 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
+from flyq.records import slices
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
+from flyq.secondary import fields
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Found, Query, search
 from flyq.storage.files.file_cache import FileCache
@@ -99,3 +101,20 @@ def test_one_that_is_to_be_built_anew_is_read_from_the_log_meanwhile(log: Log) -
     assert find(index, b"b").offsets == [1]
     assert index.step(no_pace)
     assert not index.describe(KEY)[0].gaps
+
+
+@pytest.mark.parametrize("in_file", [False, True])
+def test_a_batch_with_too_many_terms_is_found_without_indexing_them(log, monkeypatch, in_file) -> None:
+    monkeypatch.setattr(slices, "SLICE_RECORDS", 10)
+    monkeypatch.setattr(fields, "MAX_BATCH_TERM_BYTES", 5000)
+    for count in (20, 1000, 5, 1000):
+        append(log, [b"%d" % n for n in range(count)])
+    index = index_of(log)
+    while index.step(no_pace):
+        pass
+    assert index.memory < 10_000
+    if in_file:
+        index.spill(no_pace)
+    assert find(index, b"3").offsets == [3, 23, 1023, 1028]
+    assert find(index, b"999").offsets == [1019, 2024]
+    assert search(index, Query(KEY[0], b"15", newest_first=True), no_pace, lambda: False).offsets == [1040, 35, 15]

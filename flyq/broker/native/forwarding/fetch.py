@@ -15,8 +15,9 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
-from flyq.broker.native.forwarding.split import PartialResponse, Pieces, cut, failed, merge
+from flyq.broker.native.forwarding.split import PartialResponse, Pieces, by_size, cut, failed, merge
 from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
+from flyq.broker.services.fetch_limits import partition_limit
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
@@ -81,7 +82,7 @@ class ForwardedFetch:
         if waits and not self._is_enough(answers) and await self._wait(deadline):
             answers = await self._read()
         response, payload = merge(self._request.api, len(message.partitions), answers)
-        return Reply(response, payload)
+        return _within_limits(message, cast(m.FetchResponse, response), payload)
 
     def _is_enough(self, answers: list[tuple[list[int], PartialResponse]]) -> bool:
         results = [result for _, answer in answers for result in answer.results]
@@ -94,14 +95,14 @@ class ForwardedFetch:
     async def _read(self) -> list[tuple[list[int], PartialResponse]]:
         room = min(self._message.max_bytes, MAX_FETCH_BYTES, self._owner.allowance())
         share = room // len(self._pieces)
-        asked = [self._read_one(broker, places, room, share) for broker, places in self._pieces.items()]
+        asked = [self._read_one(broker, places, share) for broker, places in self._pieces.items()]
         return list(zip(self._pieces.values(), await asyncio.gather(*asked), strict=True))
 
-    async def _read_one(self, broker: int, places: list[int], room: int, share: int) -> PartialResponse:
+    async def _read_one(self, broker: int, places: list[int], share: int) -> PartialResponse:
         owner, request = self._owner, self._request
         if broker == owner.me:
             return await owner.here(replace(request, message=self._changed(0, share)), places)
-        if room <= _PRESSED:
+        if owner.allowance() <= _PRESSED:
             busy = BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             return failed(request.api, self._message, places, busy)
         message = cut(self._changed(0, min(share, READ_BYTES)), places)
@@ -144,6 +145,20 @@ class ForwardedFetch:
         body = encode_forwarded(request, cut(message, places), number=number, wait_only=True)
         asked = owner.there(request, broker, places, body, (), left + WAIT_GRACE_SECONDS)
         return asyncio.ensure_future(_as_task(asked))
+
+
+def _within_limits(request: m.FetchRequest, response: m.FetchResponse, payload: Sequence[Buffer]) -> Reply:
+    """Each leader's first batch may exceed the limits, but only one in the merged response may."""
+    results, kept, total = [], [], 0
+    buffers = by_size(payload, [result.size for result in response.partitions])
+    for wanted, result, own in zip(request.partitions, response.partitions, buffers, strict=True):
+        if total and result.size > max(0, min(partition_limit(wanted, result.size), request.max_bytes - total)):
+            results.append(replace(result, size=0))
+            continue
+        results.append(result)
+        kept += own
+        total += result.size
+    return Reply(m.FetchResponse(results), kept)
 
 
 async def _as_task(answer: Awaitable[PartialResponse]) -> PartialResponse:

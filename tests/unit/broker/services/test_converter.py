@@ -17,8 +17,10 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.messages.core import FetchPartition, FetchRequest
 from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.records import budget, conversion
+from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.conversion import convert
-from flyq.records.header import parse_header
+from flyq.records.header import iter_headers, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
 from tests.support.kafka_batches import changed, kafka_batch
@@ -36,7 +38,7 @@ def batch(offset: int, size: int = 200, codec: str = "none") -> bytes:
 
 
 def fetch(handler: FetchHandler, partitions: int = 1, **fields: Any) -> Any:
-    wanted = [FetchPartition(1, number) for number in range(partitions)]
+    wanted = [FetchPartition(1, number, 0, 2 * MIB) for number in range(partitions)]
     return handler(ServiceRequest(Peer("127.0.0.1:1"), FetchRequest(wanted, 60_000, **fields)))
 
 
@@ -114,3 +116,61 @@ def test_the_cache_evicts_the_least_recently_used_batch() -> None:
     assert cache.size <= 25_000
     assert get(0) is first
     assert get(1) is not second
+
+
+async def settled(reply):
+    return reply if isinstance(reply, Reply) else await reply
+
+
+async def test_a_batch_that_conversion_enlarges_obeys_the_limits(handler, make_partition):
+    native = bytes(encode_batch([1] * 50, None, [b""] * 50))
+    for number in range(2):
+        make_partition(1, number).append(native)
+    request = FetchRequest([FetchPartition(1, n, 0, len(native)) for n in range(2)], formats=(2,))
+    reply = await settled(handler(ServiceRequest(Peer("127.0.0.1:1"), request)))
+    first, second = (result.size for result in reply.message.partitions)
+    assert (first > len(native), second) == (True, 0)
+
+
+@pytest.mark.parametrize("magic", [2, 3])
+@pytest.mark.parametrize("partitions", [1, 2])
+@pytest.mark.parametrize(("empty", "records"), [(1, True), (3000, True), (30, False)])
+async def test_a_response_reaches_the_record_after_empty_batches(
+    handler, make_partition, magic, partitions, empty, records
+):
+    for number in range(partitions):
+        holes = [bytes(hole_batch(offset, offset, 0)) for offset in range(empty)]
+        make_partition(1, number).append(*holes, *[batch(empty + n) for n in range(2 * records)])
+    request = FetchRequest([FetchPartition(1, n, 0, 100) for n in range(partitions)], formats=(magic,))
+    reply = await settled(handler(ServiceRequest(Peer("127.0.0.1:1"), request)))
+    data = b"".join(reply.payload)
+    assert [record.offset for record in read_records(data)] == [empty] * records
+    headers = [header for _, header in iter_headers(data)]
+    assert [header.base_offset for header in headers] == [0, *(header.next_offset for header in headers[:-1])]
+    assert (headers[-1].next_offset, {header.magic for header in headers}) == (empty + records, {magic})
+    assert len(headers) <= 5
+
+
+async def test_large_batches_wait_without_delaying_other_conversions(handler, make_partition):
+    make_partition(1, 0).append(batch(0, 9 * MIB, "zstd"))
+    make_partition(2, 0).append(batch(0, codec="zstd"))
+    budget.LARGE.request(lambda: True)
+    try:
+        large = [fetch(handler) for _ in range(10)]
+        small = handler(ServiceRequest(Peer("127.0.0.1:1"), FetchRequest([FetchPartition(2, 0)])))
+        assert offsets(await asyncio.wait_for(small, 30)) == [0]
+        assert not any(future.done() for future in large)
+    finally:
+        budget.LARGE.release()
+    assert [offsets(reply) for reply in await asyncio.gather(*large)] == [[0]] * 10
+
+
+@pytest.mark.parametrize("descending", [False, True])
+async def test_a_batch_is_converted_in_bounded_runs(handler, monkeypatch, descending):
+    monkeypatch.setattr(conversion, "RUN_BYTES", 1)
+    data = kafka_batch([StoredRecord(n, 1, None, bytes(MIB)) for n in range(9)], "zstd")
+    header = parse_header(data)
+    assert [part.base_offset for part in convert(data, header, 3, start=4)] == [4]
+    parts = handler.converter._parts(PartitionId(1, 0), [(header, data)], (3,), 4, descending=descending)
+    found = [record.offset for part in parts for record in read_records(part.data)]
+    assert found == ([4, 3, 2, 1, 0] if descending else [4, 5, 6, 7, 8])

@@ -94,11 +94,38 @@ async def test_several_partitions_keep_their_order_and_their_bytes(make_partitio
     assert b"".join(reply.payload) == b"222011"
 
 
-async def test_max_bytes_stops_behind_the_first_batch_over_it(make_partition: Any, fetch: Any) -> None:
-    for number in range(3):
-        make_partition(1, number).append(b"x" * 100, b"y" * 100)
-    reply = fetch(*[wanted(0, n) for n in range(3)], max_bytes=150)
-    assert [r.size for r in reply.message.partitions] == [100, 100, 0]
+@pytest.mark.parametrize("backwards", [False, True])
+@pytest.mark.parametrize(
+    ("own", "total", "expected"),
+    [(1000, 150, [0, 100, 0, 0]), (1000, 50, [0, 100, 0, 0]), (50, 1000, [0, 100, 0, 0]), (100, 200, [0, 100, 100, 0]),
+     (m.ONE_BATCH, 250, [0, 100, 100, 0])],
+)  # fmt: skip
+async def test_only_the_first_partition_with_data_exceeds_a_limit(
+    make_partition, fetch, own, total, expected, backwards
+):
+    make_partition(1, 0)
+    for number in (1, 2, 3):
+        make_partition(1, number).append(b"x" * 100)
+    partitions = [wanted(int(backwards and n > 0), n, max_bytes=own) for n in range(4)]
+    reply = fetch(*partitions, max_bytes=total, min_bytes=1000, backwards=backwards, max_wait_ms=60_000)
+    reply = await reply if backwards else reply
+    assert [r.size for r in reply.message.partitions] == expected
+    assert sum(map(len, reply.payload)) == sum(expected)
+
+
+@pytest.mark.parametrize("sizes", [(10, 100, 100), (100, 100, 100), (100, 10, 100)])
+async def test_oversized_batches_do_not_starve_behind_a_busy_partition(make_partition, fetch, sizes):
+    for number, size in enumerate(sizes):
+        make_partition(1, number).append(*[b"x" * size] * 200)
+    offsets, served = [0, 0, 0], [0, 0, 0]
+    for _ in range(12):
+        reply = fetch(*[wanted(offsets[n], n, max_bytes=50) for n in range(3)])
+        found = [r.size for r in reply.message.partitions]
+        assert all(size <= 50 for size in list(filter(None, found))[1:])
+        for number, size in enumerate(found):
+            offsets[number] += size // sizes[number]
+            served[number] += bool(size)
+    assert min(served) >= 3
 
 
 async def test_min_bytes_counts_over_wakes_and_holds_no_data(partition: Any, handler: Any, fetch: Any) -> None:

@@ -340,6 +340,14 @@ async def test_a_fetch_brings_records_of_all_leaders_in_order(cluster: Cluster) 
     assert b"".join(reply.payload) == b"222" + b"0" + b"11"
 
 
+async def test_only_one_leader_s_batch_exceeds_the_limit(cluster: Cluster) -> None:
+    for n in (0, 1, 2):
+        cluster.partitions[n].append(b"%d" % n * 100)
+    reply = await cluster.fetch(2, 0, 1, max_bytes=150)
+    assert [r.size for r in reply.message.partitions] == [100, 0, 0]
+    assert b"".join(reply.payload) == b"2" * 100
+
+
 @pytest.mark.parametrize("where", [0, 1])
 async def test_a_long_poll_ends_with_the_first_records_anywhere(cluster: Cluster, where: int) -> None:
     task = cluster.fetch(0, 1, 2, max_wait_ms=60_000)

@@ -1,0 +1,71 @@
+"""Extends a read that found only batches without records, as compaction leaves them, to the next record.
+
+Some Kafka clients advance only by the records that they receive, and would fetch the same empty batches for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from flyq.broker.services.context import Read
+from flyq.broker.services.converter import ConvertedRead, completed
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import FlyqError
+from flyq.model.limits import KIB
+from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
+from flyq.records.rewrite import emptied_batch
+
+_SCAN_BYTES = 64 * KIB
+_MAX_VERBATIM = 4
+"""More empty batches are merged. librdkafka accepts only 512 bytes beyond its `fetch.max.bytes`."""
+_MAX_SPAN = 2**31
+_NO_RECORDS = bytes(4)
+
+
+def has_no_records(data: Buffer) -> bool:
+    """Return whether `data` consists of batches, all of them empty."""
+    if data[HEADER_SIZE - 4 : HEADER_SIZE] != _NO_RECORDS:
+        return False
+    return not any(header.record_count for _, header in iter_headers(data))
+
+
+async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], room: int) -> Read:
+    """Return the empty batches from `first` on, and the batches after them that fit into `room`, at least one.
+
+    `read` takes an offset and a size. If it fails, only empty batches are returned, and the next fetch gets the error.
+    """
+    empty: list[BatchHeader] = []
+    found = first
+    try:
+        while len(found.data):
+            for _, header in iter_headers(found.data):
+                if header.record_count:
+                    front = _encoded(empty)
+                    found = await completed(read(header.base_offset, max(room - len(front), 0)))
+                    plain_size = found.plain_size if isinstance(found, ConvertedRead) else 0
+                    return ConvertedRead(b"".join((front, found.data)), found.next_offset, plain_size)
+                _append(empty, header)
+            await asyncio.sleep(0)
+            found = await completed(read(found.next_offset, _SCAN_BYTES))
+    except FlyqError:
+        pass
+    return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)
+
+
+def _append(empty: list[BatchHeader], header: BatchHeader) -> None:
+    if len(empty) >= _MAX_VERBATIM and header.next_offset - empty[-1].base_offset <= _MAX_SPAN:
+        base = empty.pop().base_offset
+        header = header._replace(
+            base_offset=base,
+            last_offset_delta=header.last_offset - base,
+            producer_id=NO_PRODUCER,
+            producer_epoch=-1,
+            base_sequence=-1,
+        )
+    empty.append(header)
+
+
+def _encoded(empty: list[BatchHeader]) -> bytes:
+    return b"".join(map(emptied_batch, empty))
