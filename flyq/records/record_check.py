@@ -6,8 +6,10 @@ because some clients send them. Duplicates are recognized by their sequence numb
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Sequence
 from concurrent.futures import Executor
+from contextlib import nullcontext
 from typing import TypeAlias
 
 from flyq.host import accelerator
@@ -15,11 +17,11 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired, RecordTooLarge
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
 from flyq.records import bounded, budget, compression, kafka_body
-from flyq.records.body import decode_body
 from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.header import HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
 from flyq.records.kafka_body import Scan
-from flyq.records.reader import decode_records, plain_body
+from flyq.records.reader import decode_records, plain_body, undecodable
+from flyq.records.slices import Slices, slice_body
 
 if accelerator.ENABLED:
     from flyq.records import _transcode
@@ -131,7 +133,7 @@ class RecordCheck:
                     parts.append(self._checked(batch, header, body))
             except CorruptBatch as error:
                 budget.release_frames(error)
-                raise _undecodable(header, error) from None
+                raise undecodable(header, error) from None
         checked, at = [], 0
         for part in parts:
             checked.append((at, parse_header(part)))
@@ -175,7 +177,7 @@ def check_stored(batch: Buffer, header: BatchHeader) -> None:
                 raise CorruptBatch(_LINKED_BLOCKS)
             kafka_body.scan_body(plain_body(batch, header), header.record_count, keyed=False)
         except CorruptBatch as error:
-            raise _undecodable(header, error) from None
+            raise undecodable(header, error) from None
 
 
 def lacks_max_timestamp(header: BatchHeader) -> bool:
@@ -187,22 +189,17 @@ def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
     """Check the structure of a produced, plain body. Raises `CorruptBatch`."""
     if magic != MAGIC:
         return kafka_body.scan_body(body, count, keyed)
-    columns = decode_body(body, count)
-    if columns.offsets is not None and (columns.offsets[0], columns.offsets[-1]) != (0, count - 1):
-        raise CorruptBatch(f"the offset deltas are not 0 to {count - 1}")
-    keyless: Sequence[int] = ()
-    if keyed and columns.keys is None:
-        keyless = range(count)
-    elif keyed and columns.keys is not None and None in columns.keys:
-        keyless = [number for number, key in enumerate(columns.keys) if key is None]
-    return Scan(max(columns.timestamps or (0,)), keyless)
-
-
-def _undecodable(header: BatchHeader, error: CorruptBatch) -> CorruptBatch:
-    return CorruptBatch(
-        f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}",
-        {"offset": header.base_offset, "last_offset": header.last_offset},
-    )
+    header = BatchHeader(0, 0, 0, MAGIC, 0, 0, count - 1, 0, 0, -1, -1, -1, count)
+    largest, keyless, first = -(2**63), array("i"), 0
+    # The event loop must not wait for the budget.
+    with nullcontext(Slices(header, body)) if len(body) <= INLINE_BYTES else slice_body(header, body) as slices:
+        for _, columns, _ in slices:
+            largest = max(largest, max(columns.timestamps or (0,)))
+            if keyed and (columns.keys is None or None in columns.keys):
+                keys = columns.keys or [None] * len(columns.values)
+                keyless.extend([first + number for number, key in enumerate(keys) if key is None])
+            first += len(columns.values)
+    return Scan(largest, keyless)
 
 
 def _has_linked_blocks(batch: Buffer, header: BatchHeader) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from functools import partial
 from itertools import groupby
 from typing import NamedTuple, cast
@@ -170,13 +170,18 @@ def open_slices(batch: Buffer, header: BatchHeader) -> Iterator[Slices]:
         try:
             check_decodable(header)
             body = stack.enter_context(open_body(batch, header))
-            if len(body) > _UNBUDGETED_BYTES:
-                stack.enter_context(budget.hold(budget.MEDIUM))
-            slices = Slices(header, body)
+            slices = stack.enter_context(slice_body(header, body))
         except (CorruptBatch, UnsupportedCodec) as error:
             budget.release_frames(error)
             raise undecodable(header, error) from None
-        stack.callback(slices.close)
+        yield slices
+
+
+@contextmanager
+def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
+    """Like `open_slices`, for a body from `open_body`."""
+    share = budget.hold(budget.MEDIUM) if len(body) > _UNBUDGETED_BYTES else nullcontext()
+    with share, closing(Slices(header, body)) as slices:
         yield slices
 
 

@@ -163,7 +163,9 @@ class ProduceHandler:
             threads = self._isolation.threads(topic)
             await asyncio.get_running_loop().run_in_executor(threads, self._isolation.check, topic, chain.rules, data)
         elif chain is not None:
-            await budget.run(self._workers, partial(chain.check, topic, data, batches))
+            # A job keeps the budget until it ends, so each compressed batch gets its own.
+            for own in [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]:
+                await budget.run(self._workers, partial(chain.check, topic, data, own))
         return data, batches
 
     def _append_in_turn(

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.model.errors import CorruptBatch, RejectedByValidator
+from flyq.model.errors import CorruptBatch, KeyRequired, RejectedByValidator
 from flyq.model.limits import MIB
 from flyq.records import conversion, slices
 from flyq.records.builder import encode_batch
@@ -15,6 +15,7 @@ from flyq.records.conversion import convert
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records, read_records
+from flyq.records.record_check import RecordCheck
 from flyq.records.slices import open_slices, whole
 from flyq.records.thinning import thin_slices
 from flyq.security.validation.validators import chain_of
@@ -143,3 +144,13 @@ def test_many_headers_are_not_decoded_at_once():
 
     with tiny_slices():
         assert peak_of(work) < 200_000
+
+
+def test_a_refused_native_batch_is_not_copied():
+    batch = encode_batch([1, 1], [b"k", None], [bytes(24 * MIB), b""], codec=2)
+
+    def work():
+        with pytest.raises(KeyRequired, match="record 1 "):
+            RecordCheck(memoryview(batch), [(0, parse_header(batch))], keyed=True, now_ms=1).step()
+
+    assert peak_of(work) < 8 * MIB
