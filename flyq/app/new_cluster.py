@@ -25,8 +25,7 @@ from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import write_private
 from flyq.model.errors import FlyqError, StorageFailed, UsageError
 from flyq.raft.store.member_store import MemberStore
-from flyq.security.authn.scram import SALT_BYTES, make_credential
-from flyq.security.authn.verifier import write_verifier
+from flyq.security.authn.verifier import new_credentials, write_verifier
 from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.storage.datadir.voters import VoterSet, write_voters
@@ -167,7 +166,7 @@ def write_cluster(fs: FileSystem, folder: str, plan: Plan, now: datetime.datetim
         authority = create_authority(plan.cluster_id, now)
         _write_pair(fs, f"{stage}/authority.pem", f"{stage}/authority.key", authority)
         password = secrets.token_urlsafe(24)
-        first_user = write_verifier(FIRST_USER, make_credential(password, secrets.token_bytes(SALT_BYTES)))
+        first_user = write_verifier(FIRST_USER, *new_credentials(password))
         for broker in plan.brokers:
             _write_broker(fs, f"{stage}/{broker.member.broker_id}", plan, broker, authority, now)
             if plan.security:

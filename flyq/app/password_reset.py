@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import getpass
-import secrets
 
 import msgspec
 
@@ -16,8 +15,7 @@ from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem, replace_as_owner
 from flyq.model.errors import NotAvailable, OutcomeUnknown, UsageError, error_from_code
 from flyq.model.security import check_user_name
-from flyq.security.authn.scram import SALT_BYTES, make_credential
-from flyq.security.authn.verifier import write_verifier
+from flyq.security.authn.verifier import new_credentials, write_verifier
 
 WAIT_SECONDS = 20.0
 _FS = OsFileSystem()
@@ -32,7 +30,7 @@ async def reset_password(config: BrokerConfig, user: str, password: str, *, vali
     """Have the running broker with this configuration change a user's password. Raises `FlyqError`."""
     directory = config.broker.data_dir
     path = f"{directory}/{reset.REQUEST_FILE}"
-    verifier = write_verifier(check_user_name(user), make_credential(password, secrets.token_bytes(SALT_BYTES)))
+    verifier = write_verifier(check_user_name(user), *new_credentials(password))
     key = b"".join(read_tls_files(_FS, [signing_key_file(config)]))
     request = reset.encode_request(
         reset.ResetRequest(verifier, _operator(), SystemClock().wall_ms(), validate_only), key

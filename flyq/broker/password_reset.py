@@ -18,14 +18,15 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.settings import BrokerSettings
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem, write_durably
-from flyq.metadata.commands.commands import encode_command
-from flyq.metadata.commands.security_commands import AlterUser, Scram
-from flyq.metadata.controller.security import super_users
+from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
+from flyq.metadata.commands.security_commands import AlterUser, Scram, ScramSha512
+from flyq.metadata.controller.security import password_level, super_users
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownUser
+from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL
 from flyq.model.limits import KIB, MIB
 from flyq.security.audit.log import CHANGE, DENIED, Event
-from flyq.security.authn.verifier import read_verifier
+from flyq.security.authn.verifier import read_sha512_verifier, read_verifier
 
 _log = logging.getLogger("flyq.broker")
 
@@ -128,7 +129,7 @@ class PasswordResets:
         event = Event(DENIED, about="reset a password")
         try:
             request = decode_request(data, key, self._clock.wall_ms())
-            name, credential = read_verifier(request.verifier)
+            (name, credential), sha512 = read_verifier(request.verifier), read_sha512_verifier(request.verifier)
             event = Event(CHANGE, f"local:{request.operator}", about=f"reset the password of user {name}")
             self._check_user(name)
             if request.validate_only:
@@ -136,7 +137,12 @@ class PasswordResets:
             # Recorded first, because the change can take effect even if this broker stops while proposing it.
             self._audit(msgspec.structs.replace(event, outcome="requested"))
             scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
-            await self._alter(AlterUser(name, scram))
+            command, image = AlterUser(name, scram), self._control_plane.machine.image
+            if sha512 and password_level(image) == SCRAM_SHA_512_LEVEL:
+                if image.feature_level < SCRAM_SHA_512_LEVEL:
+                    await self._propose(SetFeatureLevel(SCRAM_SHA_512_LEVEL))
+                command = AlterUser(name, scram, ScramSha512(*msgspec.structs.astuple(sha512)))
+            await self._propose(command)
         except FlyqError as error:
             self._audit(msgspec.structs.replace(event, outcome=error.message))
             return ResetResult(signature_of(data), error.code, error.message)
@@ -144,7 +150,7 @@ class PasswordResets:
         _log.warning("the password of user %s was reset through the data directory", name)
         return ResetResult(signature_of(data))
 
-    async def _alter(self, command: AlterUser) -> None:
+    async def _propose(self, command: Command) -> None:
         outcome = (await self._control_plane.consensus.propose(encode_command(command))).result
         assert isinstance(outcome, Outcome)
         outcome.reply.unwrap()

@@ -67,8 +67,23 @@ class ResourceKind(StrEnum):
     TRANSACTIONAL_ID = "transactional_id"
 
 
+class ScramHash(StrEnum):
+    """The hash function of a SCRAM mechanism, by its name in `hashlib`."""
+
+    SHA_256 = "sha256"
+    SHA_512 = "sha512"
+
+    @property
+    def size(self) -> int:
+        return 32 if self is ScramHash.SHA_256 else 64
+
+    @property
+    def mechanism(self) -> str:
+        return f"SCRAM-SHA-{8 * self.size}"
+
+
 class ScramCredential(msgspec.Struct, frozen=True):
-    """What is kept of a password (RFC 5802, SHA-256): enough to check it, not enough to log in with."""
+    """What is kept of a password (RFC 5802): enough to check it, not enough to log in with."""
 
     salt: bytes
     iterations: int
@@ -84,6 +99,11 @@ class User(msgspec.Struct, frozen=True):
     scram: ScramCredential | None = None
     created_ms: int = 0
     changed_index: int = 0
+    scram_sha512: ScramCredential | None = None
+    """Only for logins with SCRAM-SHA-512. All other password checks use `scram`."""
+
+    def credential(self, algorithm: ScramHash) -> ScramCredential | None:
+        return self.scram if algorithm is ScramHash.SHA_256 else self.scram_sha512
 
 
 class Token(msgspec.Struct, frozen=True):

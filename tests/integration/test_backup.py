@@ -112,6 +112,7 @@ async def test_round_trip(source, target, path):
     for partition in 0, 1:
         assert await contents(target, partition=partition) == await contents(source, partition=partition)
     old, new = await Remote(source).metadata(), await Remote(target).metadata()
+    assert new.users[0].scram and new.users[0].scram_sha512
     for field in "configs", "users", "tokens", "acls", "quotas":
         assert getattr(new, field) == getattr(old, field)
     assert (new.topics[0].configs, new.groups[0].configs) == (old.topics[0].configs, old.groups[0].configs)

@@ -9,17 +9,20 @@ import asyncio
 import logging
 import secrets
 
+from msgspec.structs import astuple, replace
+
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
-from flyq.metadata.commands.security_commands import Scram, SwitchSecurity
+from flyq.metadata.commands.security_commands import Scram, ScramSha512, SwitchSecurity
+from flyq.metadata.controller.security import password_level
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, OutcomeUnknown
-from flyq.model.feature_levels import SECURITY_LEVEL
+from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import KIB
 from flyq.model.text import decode_text
-from flyq.security.authn.verifier import read_verifier
+from flyq.security.authn.verifier import read_sha512_verifier, read_verifier
 
 _log = logging.getLogger("flyq.broker")
 
@@ -34,7 +37,8 @@ async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSyste
         return ""
     try:
         data = await asyncio.to_thread(fs.read_bytes, path, limit=KIB)
-        name, credential = read_verifier(decode_text(data, "the file").strip())
+        text = decode_text(data, "the file").strip()
+        (name, credential), sha512 = read_verifier(text), read_sha512_verifier(text)
     except OSError as error:
         raise ConfigError(f"{path}, the cluster's first user, cannot be read: {error}") from None
     except FlyqError as error:
@@ -42,8 +46,14 @@ async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSyste
     scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
     switch = SwitchSecurity(True, secrets.token_bytes(32), clock.wall_ms(), name, scram, first=True)
     while not _is_set(control_plane):
-        level = control_plane.machine.image.feature_level
-        await _try(control_plane, SetFeatureLevel(SECURITY_LEVEL) if level < SECURITY_LEVEL else switch)
+        image = control_plane.machine.image
+        level = password_level(image) if sha512 else SECURITY_LEVEL
+        if image.feature_level < level:
+            await _try(control_plane, SetFeatureLevel(level))
+        elif sha512 and level == SCRAM_SHA_512_LEVEL:
+            await _try(control_plane, replace(switch, scram_sha512=ScramSha512(*astuple(sha512))))
+        else:
+            await _try(control_plane, switch)
     _log.info("authentication is enabled; the first user is %s", name)
     return name
 

@@ -11,13 +11,16 @@ import secrets
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from msgspec.structs import astuple
+
 from flyq.client.admin.executor import RequestExecutor
 from flyq.model.errors import FlyqError, UnknownToken, error_from_code
 from flyq.model.messages import security as s
 from flyq.model.security import Acl, Operation
 from flyq.protocol import apis
-from flyq.security.authn.scram import SALT_BYTES, SASLPREP_WARNING, make_credential, saslprep
+from flyq.security.authn.scram import SASLPREP_WARNING, saslprep
 from flyq.security.authn.tokens import ID_BYTES, SECRET_BYTES, secret_hash, token_text
+from flyq.security.authn.verifier import new_credentials
 
 TIMEOUT_MS = 30_000
 
@@ -39,10 +42,10 @@ class SecurityAdmin:
                 return found
 
     async def create_user(self, name: str, password: str | None, *, validate_only: bool) -> None:
-        await self._change_user(s.UserChange(s.Change.CREATE, name, await _scram(password)), validate_only)
+        await self._change_user(s.UserChange(s.Change.CREATE, name, *await _scram(password)), validate_only)
 
     async def alter_user(self, name: str, password: str | None, *, validate_only: bool) -> None:
-        await self._change_user(s.UserChange(s.Change.ALTER, name, await _scram(password)), validate_only)
+        await self._change_user(s.UserChange(s.Change.ALTER, name, *await _scram(password)), validate_only)
 
     async def delete_user(self, name: str, *, validate_only: bool) -> None:
         await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)
@@ -130,13 +133,13 @@ class SecurityAdmin:
                 return found
 
 
-async def _scram(password: str | None) -> s.Scram | None:
+async def _scram(password: str | None) -> tuple[s.Scram | None, s.ScramSha512 | None]:
     if password is None:
-        return None
-    made = await asyncio.to_thread(make_credential, password, secrets.token_bytes(SALT_BYTES))
+        return None, None
+    sha256, sha512 = await asyncio.to_thread(new_credentials, password)
     if saslprep(password) != password:
         logging.getLogger("flyq.client").warning(SASLPREP_WARNING)
-    return s.Scram(made.salt, made.iterations, made.stored_key, made.server_key)
+    return s.Scram(*astuple(sha256)), s.ScramSha512(*astuple(sha512))
 
 
 def _raise(results: Sequence[Any]) -> None:

@@ -1,4 +1,4 @@
-"""SASL authentication with SCRAM-SHA-256 and PLAIN. Every failure closes the connection."""
+"""SASL authentication with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN. Every failure closes the connection."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from flyq.kafka.session import Call, Session
 from flyq.kafka.tables import handshake as t
 from flyq.model import security
 from flyq.model.errors import AuthenticationFailed, BrokerBusy
-from flyq.model.messages.authenticate import SCRAM
 from flyq.security.authn.tokens import is_token
 
 PLAIN = "PLAIN"
+_SCRAM = {algorithm.mechanism: algorithm for algorithm in security.ScramHash}
 _MAX_TOKEN = 4096
 
 
 def handshake(call: Call, request: t.SaslHandshakeRequest) -> t.SaslHandshakeResponse:
     session = call.session
-    offered = [SCRAM, PLAIN] if session.confidential else [SCRAM]
+    offered = [*_SCRAM, PLAIN] if session.confidential else [*_SCRAM]
     if session.mechanism or request.mechanism not in offered:
         session.closing = True
         code = Code.ILLEGAL_SASL_STATE if session.mechanism else Code.UNSUPPORTED_SASL_MECHANISM
@@ -47,7 +47,7 @@ async def _step(session: Session, token: Buffer) -> bytes:
     try:
         if len(token) > _MAX_TOKEN:
             raise AuthenticationFailed(f"a SASL message can have at most {_MAX_TOKEN} bytes")
-        if session.mechanism == SCRAM:
+        if session.mechanism in _SCRAM:
             return _scram(session, bytes(token))
         _enter(session, await _plain(session, bytes(token)))
         return b""
@@ -59,7 +59,7 @@ async def _step(session: Session, token: Buffer) -> bytes:
 def _scram(session: Session, token: bytes) -> bytes:
     logins, remote, server = session.broker.logins, session.peer.remote, session.scram
     if server is None:
-        server = session.scram = logins.server(None)
+        server = session.scram = logins.server(None, _SCRAM[session.mechanism])
         challenge = server.first(token)
         logins.check_pause(remote, server.user)
         return challenge

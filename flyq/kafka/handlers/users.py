@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides
@@ -12,26 +12,27 @@ from flyq.kafka.tables import users as t
 from flyq.model import errors as e
 from flyq.model.limits import MAX_USER_NAME
 from flyq.model.messages import security as s
-from flyq.model.security import MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, Operation, ResourceKind, ScramCredential
+from flyq.model.messages.kafka_admin import KafkaUserChange
+from flyq.model.security import MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, Operation, ResourceKind, ScramHash, User
 from flyq.security.authn.scram import salted_credential
 
-_SHA_256 = 1
+_MECHANISMS = {1: ScramHash.SHA_256, 2: ScramHash.SHA_512}
 _ERRORS: Overrides = {**CLUSTER_ERRORS, e.InvalidName: Code.UNACCEPTABLE_CREDENTIAL}
 _TWICE = "the request names this user more than once"
-_NO_PASSWORD = "the user has no SCRAM-SHA-256 credential"
 
 
-def _credential(call: Call, name: str) -> ScramCredential | None:
-    user = call.broker.image.security.user(name)
-    return None if user is None else user.scram
+def _iterations(call: Call, name: str) -> dict[int, int]:
+    """By mechanism, for each credential that the user has."""
+    user = call.broker.image.security.user(name) or User(name)
+    return {code: scram.iterations for code, algorithm in _MECHANISMS.items() if (scram := user.credential(algorithm))}
 
 
 async def describe(call: Call, request: t.DescribeCredentialsRequest) -> t.DescribeCredentialsResponse:
-    visible: dict[str, int] = {}
+    visible: dict[str, dict[int, int]] = {}
     after: str | None = ""
     while after is not None:
         page = await call.run(s.DescribeUsersRequest(after), s.DescribeUsersResponse)
-        visible |= {user.name: scram.iterations for user in page.users if (scram := _credential(call, user.name))}
+        visible |= {user.name: found for user in page.users if (found := _iterations(call, user.name))}
         after = page.next_page or None
     names = [user.name for user in request.users or ()] or list(visible)
     results, repeated = [t.DescribedUser(name) for name in dict.fromkeys(names)], duplicates(names)
@@ -39,9 +40,9 @@ async def describe(call: Call, request: t.DescribeCredentialsRequest) -> t.Descr
         if result.user in repeated:
             fail(result, Code.DUPLICATE_RESOURCE, _TWICE)
         elif result.user in visible:
-            result.credential_infos = [t.CredentialInfo(_SHA_256, visible[result.user])]
+            result.credential_infos = [t.CredentialInfo(*info) for info in visible[result.user].items()]
         elif call.allows(Operation.DESCRIBE, ResourceKind.USER, result.user):
-            fail(result, Code.RESOURCE_NOT_FOUND, _NO_PASSWORD)
+            fail(result, Code.RESOURCE_NOT_FOUND, "the user has no SCRAM credential")
         else:
             fail(result, Code.CLUSTER_AUTHORIZATION_FAILED, f"{call.peer.principal} may not describe this user")
     return t.DescribeCredentialsResponse(results=results)
@@ -58,17 +59,11 @@ async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCreden
         refusal = (Code.DUPLICATE_RESOURCE, _TWICE) if item.name in repeated else _refusal(call, item)
         if refusal:
             fail(results[item.name], *refusal)
-        elif isinstance(item, t.Deletion):
-            # The user remains: deleting it would also delete its ACLs, which Kafka keeps.
-            changes.append(s.UserChange(s.Change.ALTER, item.name))
         else:
-            scram = s.Scram(*astuple(salted_credential(item.salted_password, item.salt, item.iterations)))
-            new = call.broker.image.security.user(item.name) is None
-            create = new and call.allows(Operation.CREATE, ResourceKind.USER, item.name)  # a denial must not reveal it
-            changes.append(s.UserChange(s.Change.CREATE if create else s.Change.ALTER, item.name, scram))
+            changes.append(_change(call, item))
     async for change, outcome in in_chunks(changes, run, s.UserResult):
         if outcome.error == e.UserExists.code:  # created concurrently
-            retries.append(s.UserChange(s.Change.ALTER, change.name, change.scram))
+            retries.append(replace(change, change=s.Change.ALTER))
         else:
             report(results[change.name], outcome, _ERRORS)
     async for change, outcome in in_chunks(retries, run, s.UserResult):
@@ -76,18 +71,38 @@ async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCreden
     return t.AlterCredentialsResponse(0, list(results.values()))
 
 
+def _change(call: Call, item: t.Deletion | t.Upsertion) -> s.UserChange:
+    # After a deletion the user remains: deleting it would also delete its ACLs, which Kafka keeps.
+    change = KafkaUserChange(s.Change.ALTER, item.name, only=_MECHANISMS[item.mechanism])
+    if isinstance(item, t.Upsertion):
+        fields = astuple(salted_credential(item.salted_password, item.salt, item.iterations, change.only))
+        if change.only is ScramHash.SHA_256:
+            change.scram = s.Scram(*fields)
+        else:
+            change.scram_sha512 = s.ScramSha512(*fields)
+        new = call.broker.image.security.user(item.name) is None
+        if new and call.allows(Operation.CREATE, ResourceKind.USER, item.name):  # a denial must not reveal it
+            change.change = s.Change.CREATE
+    return change
+
+
 def _refusal(call: Call, item: t.Deletion | t.Upsertion) -> tuple[Code, str] | None:
     if not 0 < len(item.name) <= MAX_USER_NAME:
         return Code.UNACCEPTABLE_CREDENTIAL, f"a user name must have 1 to {MAX_USER_NAME} characters"
-    if item.mechanism != _SHA_256:
-        return Code.UNSUPPORTED_SASL_MECHANISM, "only SCRAM-SHA-256 is supported"
+    if (algorithm := _MECHANISMS.get(item.mechanism)) is None:
+        return Code.UNSUPPORTED_SASL_MECHANISM, "the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
     if isinstance(item, t.Deletion):
-        missing = call.allows(Operation.ALTER, ResourceKind.USER, item.name) and not _credential(call, item.name)
-        return (Code.RESOURCE_NOT_FOUND, _NO_PASSWORD) if missing else None
+        missing = item.mechanism not in _iterations(call, item.name)
+        if missing and call.allows(Operation.ALTER, ResourceKind.USER, item.name):
+            return Code.RESOURCE_NOT_FOUND, f"the user has no {algorithm.mechanism} credential"
+        return None
     if not MIN_SCRAM_ITERATIONS <= item.iterations <= SCRAM_ITERATIONS:
         return Code.UNACCEPTABLE_CREDENTIAL, f"iterations must be from {MIN_SCRAM_ITERATIONS} to {SCRAM_ITERATIONS}"
-    if not 8 <= len(item.salt) <= 64 or len(item.salted_password) != 32:
-        return Code.UNACCEPTABLE_CREDENTIAL, "the salt must have 8 to 64 bytes, and the salted password 32"
+    if not 8 <= len(item.salt) <= 64 or len(item.salted_password) != algorithm.size:
+        return (
+            Code.UNACCEPTABLE_CREDENTIAL,
+            f"the salt must have 8 to 64 bytes, and the salted password {algorithm.size}",
+        )
     return None
 
 

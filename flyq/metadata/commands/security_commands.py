@@ -12,11 +12,12 @@ from msgspec import Meta
 
 from flyq.metadata.commands.field_types import MAX_ID, TimeMs
 from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_USER_NAME
-from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, Operation, ResourceKind
+from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, Operation, ResourceKind, ScramHash
 
 Ascii: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
 UserName: TypeAlias = Annotated[str, Meta(max_length=4 * MAX_USER_NAME)]
 Sha256: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Sha512: TypeAlias = Annotated[bytes, Meta(min_length=64, max_length=64)]
 TokenId: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
 Scopes: TypeAlias = Annotated[list[Operation], Meta(max_length=20)]
 
@@ -28,6 +29,15 @@ class Scram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
     stored_key: Sha256
     server_key: Sha256
+
+
+class ScramSha512(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Like `Scram`, with SHA-512. Requires feature level 6."""
+
+    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
+    stored_key: Sha512
+    server_key: Sha512
 
 
 class AclEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -56,6 +66,7 @@ class SwitchSecurity(
     super_user: UserName | None = None
     scram: Scram | None = None
     first: bool = False
+    scram_sha512: ScramSha512 | None = None
 
 
 class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_fields=True, omit_defaults=True):
@@ -64,13 +75,16 @@ class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_
     name: UserName
     time_ms: TimeMs
     scram: Scram | None = None
+    scram_sha512: ScramSha512 | None = None
 
 
-class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fields=True):
-    """Another password, or none."""
+class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fields=True, omit_defaults=True):
+    """Replaces or removes both credentials, or `only` one of them (feature level 6)."""
 
     name: UserName
     scram: Scram | None
+    scram_sha512: ScramSha512 | None = None
+    only: ScramHash | None = None
 
 
 class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_fields=True):

@@ -24,13 +24,14 @@ from flyq.metadata.commands.security_commands import (
     DeleteToken,
     DeleteUser,
     Scram,
+    ScramSha512,
     SwitchSecurity,
 )
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import SecurityChanged
 from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
-from flyq.model.feature_levels import SECURITY_LEVEL
+from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
 from flyq.model.quota_subjects import split_subject
 from flyq.model.security import (
@@ -42,6 +43,7 @@ from flyq.model.security import (
     Quota,
     ResourceKind,
     ScramCredential,
+    ScramHash,
     SecurityView,
     Token,
     User,
@@ -65,7 +67,8 @@ def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -
         name = check_user_name(command.super_user)
         known = view.user(name)
         created_ms = known.created_ms if known is not None else command.time_ms
-        changed["users"] = {**view.users, name: User(name, _credential(command.scram), created_ms, index)}
+        user = User(name, _credential(command.scram), created_ms, index, _sha512(image, command.scram_sha512))
+        changed["users"] = {**view.users, name: user}
         changed["acls"] = _with(view.acls, [_everything(user_principal(name))])
     return _changed(view, index, {"enabled": command.enabled}, **changed)
 
@@ -77,14 +80,17 @@ def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decisi
     if view.user(name) is not None:
         raise UserExists(f"user {name} already exists")
     _check_room(view.users, MAX_USERS, "users")
-    user = User(name, _credential(command.scram), command.time_ms, index)
+    user = User(name, _credential(command.scram), command.time_ms, index, _sha512(image, command.scram_sha512))
     return _changed(view, index, users={**view.users, name: user})
 
 
 def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision:
     """Connections that logged in with the old password have to do so again. Raises `UnknownUser`."""
     view = _view(image)
-    user = msgspec.structs.replace(_user(view, command.name), scram=_credential(command.scram), changed_index=index)
+    user = _user(view, command.name)
+    scram = user.scram if command.only is ScramHash.SHA_512 else _credential(command.scram)
+    sha512 = user.scram_sha512 if command.only is ScramHash.SHA_256 else _sha512(image, command.scram_sha512)
+    user = User(user.name, scram, user.created_ms, index, sha512)
     return _changed(view, index, users={**view.users, user.name: user})
 
 
@@ -248,7 +254,19 @@ def _token(view: SecurityView, token_id: str) -> Token:
     return token
 
 
-def _credential(scram: Scram | None) -> ScramCredential | None:
+def password_level(image: MetadataImage) -> int:
+    """The feature level for a new password. It gets no SCRAM-SHA-512 credential while a broker could not store one."""
+    upgraded = all(broker.level >= SCRAM_SHA_512_LEVEL for broker in image.brokers.values())
+    return SCRAM_SHA_512_LEVEL if upgraded else SECURITY_LEVEL
+
+
+def _sha512(image: MetadataImage, scram: ScramSha512 | None) -> ScramCredential | None:
+    if scram is not None and image.feature_level < SCRAM_SHA_512_LEVEL:
+        raise InvalidRequest(f"SCRAM-SHA-512 needs feature level {SCRAM_SHA_512_LEVEL}")
+    return _credential(scram)
+
+
+def _credential(scram: Scram | ScramSha512 | None) -> ScramCredential | None:
     return None if scram is None else ScramCredential(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
 
 

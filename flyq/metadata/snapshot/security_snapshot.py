@@ -1,7 +1,8 @@
 """The users, tokens, ACLs and quotas of a metadata snapshot. Arrays are sorted, so the encoding is deterministic.
 
 security = [enabled, secret, index, [user ...], [token ...], [acl ...], [quota ...]]
-user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]]
+user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]],
+           and from version 6 the SCRAM-SHA-512 credential, if there is one
 token    = [id, principal, hash, [operation ...], expires_ms, created_ms, note]
 acl      = [principal, operation, resource kind, pattern, prefix, allow]
 quota    = [subject, {limit: number}]
@@ -18,10 +19,17 @@ from flyq.model.errors import CorruptState
 from flyq.model.security import Acl, Operation, Quota, ResourceKind, ScramCredential, SecurityView, Token, User
 
 ScramRow = tuple[bytes, int, bytes, bytes]
-UserRow = tuple[str, int, int, ScramRow | None]
 TokenRow = tuple[str, str, bytes, list[Operation], int, int, str]
 AclRow = tuple[str, Operation, ResourceKind, str, bool, bool]
 QuotaRow = tuple[str, dict[str, int]]
+
+
+class UserRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    name: str
+    created_ms: int
+    changed_index: int
+    scram: ScramRow | None
+    scram_sha512: ScramRow | None = None
 
 
 class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -40,6 +48,7 @@ def security_fields(view: SecurityView) -> list[Any]:
     """`view` as plain values."""
     users = [
         [u.name, u.created_ms, u.changed_index, None if u.scram is None else list(msgspec.structs.astuple(u.scram))]
+        + ([] if u.scram_sha512 is None else [list(msgspec.structs.astuple(u.scram_sha512))])
         for _, u in sorted(view.users.items())
     ]
     tokens = [
@@ -54,8 +63,8 @@ def security_fields(view: SecurityView) -> list[Any]:
 def security_from(row: SecurityRow) -> SecurityView:
     """The state that `row` tells of. Raises `CorruptState` when it contradicts itself."""
     users = {
-        name: User(name, None if scram is None else ScramCredential(*scram), created_ms, changed_index)
-        for name, created_ms, changed_index, scram in row.users
+        u.name: User(u.name, _credential(u.scram), u.created_ms, u.changed_index, _credential(u.scram_sha512))
+        for u in row.users
     }
     tokens = {found[0]: Token(*found[:3], tuple(found[3]), *found[4:]) for found in row.tokens}
     acls = tuple(Acl(*found) for found in row.acls)
@@ -75,3 +84,7 @@ def security_from(row: SecurityRow) -> SecurityView:
         MappingProxyType(quotas),
         row.index,
     )
+
+
+def _credential(row: ScramRow | None) -> ScramCredential | None:
+    return None if row is None else ScramCredential(*row)

@@ -7,8 +7,8 @@ from msgspec import field
 from flyq.model.messages.cluster import ElectLeadersRequest
 from flyq.model.messages.core import ConfigValue, Message, NewTopic, Result, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest
-from flyq.model.messages.security import AlterQuotaRequest, DescribeQuotasRequest
-from flyq.model.security import ResourceKind
+from flyq.model.messages.security import AlterQuotaRequest, DescribeQuotasRequest, UserChange
+from flyq.model.security import ResourceKind, ScramHash
 
 
 class KafkaNewTopic(NewTopic):
@@ -57,6 +57,12 @@ class AlterGroupConfigsRequest(AlterGroupRequest):
 
 class KafkaElectLeadersRequest(ElectLeadersRequest):
     """Needs `alter` instead of `cluster_action`."""
+
+
+class KafkaUserChange(UserChange):
+    """Changes the credential of one mechanism and keeps the other."""
+
+    only: ScramHash = ScramHash.SHA_256
 
 
 class DescribeClientQuotasRequest(DescribeQuotasRequest):

@@ -13,6 +13,7 @@ from flyq.model.security import Operation, ResourceKind
 
 Time = Annotated[int, Meta(ge=0, le=2**62)]
 Sha256 = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Sha512 = Annotated[bytes, Meta(min_length=64, max_length=64)]
 TokenId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
 Principal = Annotated[str, Meta(max_length=600)]
 Scopes = Annotated[list[Operation], Meta(max_length=20)]
@@ -62,12 +63,22 @@ class Scram(Message):
     server_key: Sha256
 
 
+class ScramSha512(Message):
+    """Like `Scram`, with SHA-512."""
+
+    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    iterations: Annotated[int, Meta(ge=0, lt=2**31)]
+    stored_key: Sha512
+    server_key: Sha512
+
+
 class UserChange(Message):
-    """`scram` None = it has no password."""
+    """Replaces both credentials; None removes one."""
 
     change: Change
     name: Name
     scram: Scram | None = None
+    scram_sha512: ScramSha512 | None = None
 
 
 class AlterUsersRequest(Message):

@@ -22,6 +22,7 @@ from flyq.model.security import (
     Operation,
     ResourceKind,
     ScramCredential,
+    ScramHash,
     SecurityView,
     Session,
     Token,
@@ -96,14 +97,16 @@ class Logins:
 
     # -- passwords ----------------------------------------------------------------------------------------
 
-    def server(self, binding: ChannelBinding | None) -> ScramServer:
+    def server(self, binding: ChannelBinding | None, algorithm: ScramHash = ScramHash.SHA_256) -> ScramServer:
         """The broker's side of one login by password."""
         view = self._view()
-        return ScramServer(self._credential, view.secret, self._nonce(), binding)
+        return ScramServer(
+            lambda user: self._credential(user, algorithm), view.secret, self._nonce(), binding, algorithm
+        )
 
-    def _credential(self, user: str) -> ScramCredential | None:
+    def _credential(self, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential | None:
         found = self._view().user(user)
-        return found.scram if found is not None else None
+        return found.credential(algorithm) if found is not None else None
 
     def check_pause(self, remote: str, name: str) -> None:
         """Raises `BrokerBusy` when too many attempts have failed lately."""
@@ -122,7 +125,7 @@ class Logins:
         """The session of who has just shown that he knows the password of `shown`. A login takes a while: who began it
         with a password that was changed since gets none. Raises `AuthenticationFailed`."""
         user = self._view().user(name)
-        if user is None or shown is None or user.scram != shown:
+        if user is None or shown is None or shown not in (user.scram, user.scram_sha512):
             raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
         self._told("ok", remote, name)

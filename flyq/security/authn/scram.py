@@ -1,4 +1,4 @@
-"""SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677) with SASLprep (RFC 4013). No I/O, clock or randomness.
+"""SCRAM (RFC 5802, RFC 7677) with SASLprep (RFC 4013); the server also has SHA-512. No I/O, clock or randomness.
 
 Use each object for one login, call its methods in order, and pass a fresh random nonce. The password never leaves the
 client. An unknown user gets the same response as a wrong password, at the same cost, with a stable salt derived from a
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from flyq.model.errors import AuthenticationFailed, UsageError
-from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, ScramCredential
+from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, ScramCredential, ScramHash
 
 MAX_MESSAGE = 4_096
 """Bytes of one message; those of FlyQ have some 200."""
@@ -29,7 +29,11 @@ SALT_BYTES = 16
 _LEAST_NONCE = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")
 """Printable ASCII but the comma."""
-_REFUSED = "the user name or the password is wrong"
+_REFUSED = {
+    ScramHash.SHA_256: "the user name or the password is wrong",
+    ScramHash.SHA_512: "the user name or the password is wrong, or the user has no SCRAM-SHA-512 credential; "
+    "in that case, use SCRAM-SHA-256 or set the password again",
+}
 
 _FORBIDDEN = (
     tables.in_table_c12,
@@ -53,16 +57,18 @@ class ChannelBinding(NamedTuple):
     data: bytes
 
 
-def make_credential(password: str, salt: bytes, iterations: int = SCRAM_ITERATIONS) -> ScramCredential:
+def make_credential(
+    password: str, salt: bytes, iterations: int = SCRAM_ITERATIONS, algorithm: ScramHash = ScramHash.SHA_256
+) -> ScramCredential:
     """What is stored of a password; takes milliseconds of CPU. `salt`: 16 random bytes. Raises `UsageError` for a
     password that SASLprep forbids."""
-    return salted_credential(_salted(password, salt, iterations), salt, iterations)
+    return salted_credential(_salted(password, salt, iterations, algorithm), salt, iterations, algorithm)
 
 
-def salted_credential(salted: bytes, salt: bytes, iterations: int) -> ScramCredential:
+def salted_credential(salted: bytes, salt: bytes, iterations: int, algorithm: ScramHash) -> ScramCredential:
     """Derive the stored credential from RFC 5802's SaltedPassword."""
-    stored = hashlib.sha256(_mac(salted, b"Client Key")).digest()
-    return ScramCredential(salt, iterations, stored, _mac(salted, b"Server Key"))
+    stored = hashlib.new(algorithm, _mac(salted, b"Client Key", algorithm)).digest()
+    return ScramCredential(salt, iterations, stored, _mac(salted, b"Server Key", algorithm))
 
 
 def verify_password(credential: ScramCredential | None, secret: bytes, user: str, password: str) -> bool:
@@ -130,11 +136,13 @@ class ScramServer:
         secret: bytes,
         nonce: str,
         binding: ChannelBinding | None = None,
+        algorithm: ScramHash = ScramHash.SHA_256,
     ) -> None:
         """`credential` of a user name, None = there is none. `secret`: the cluster's, for the salts of those.
         `binding`: what this end knows of the TLS connection; None = it has none, SCRAM-SHA-256-PLUS is not offered."""
         self._credential = credential
         self._secret = secret
+        self._algorithm = algorithm
         self._nonce = _checked_nonce(nonce)
         self._binding = binding
         self._header = b""
@@ -164,7 +172,7 @@ class ScramServer:
         self._header, self._bound = header.encode(), binding is not None
         self.user = _unescaped(user)
         self._client_nonce, self._nonce = nonce, nonce + self._nonce
-        present, imaginary = self._credential(self.user), _imaginary(self._secret, self.user)
+        present, imaginary = self._credential(self.user), _imaginary(self._secret, self.user, self._algorithm)
         self._known = present is not None
         self._present = present or imaginary
         answer = f"r={self._nonce},s={_encoded(self._present.salt)},i={self._present.iterations}"
@@ -196,27 +204,27 @@ class ScramServer:
             raise AuthenticationFailed("the nonce does not match this login")
         signed = f"{self._signed},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)
-        signature = _mac(present.stored_key, signed)
+        signature = _mac(present.stored_key, signed, self._algorithm)
         key = _xor(proof, signature) if len(proof) == len(signature) else b""
-        right = hmac.compare_digest(hashlib.sha256(key).digest(), present.stored_key)
+        right = hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), present.stored_key)
         if not right or not self._known:
-            raise AuthenticationFailed(_REFUSED)
+            raise AuthenticationFailed(_REFUSED[self._algorithm])
         self.shown = present
-        return f"v={_encoded(_mac(present.server_key, signed))}".encode()
+        return f"v={_encoded(_mac(present.server_key, signed, self._algorithm))}".encode()
 
 
-def _imaginary(secret: bytes, user: str) -> ScramCredential:
+def _imaginary(secret: bytes, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential:
     """Of a user who is not there."""
-    salt, key = _mac(secret, b"salt " + user.encode()), _mac(secret, b"key " + user.encode())
+    salt, key = _mac(secret, b"salt " + user.encode(), algorithm), _mac(secret, b"key " + user.encode(), algorithm)
     return ScramCredential(salt[:SALT_BYTES], SCRAM_ITERATIONS, key, key)
 
 
-def _salted(password: str, salt: bytes, iterations: int) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", saslprep(password).encode(), salt, iterations)
+def _salted(password: str, salt: bytes, iterations: int, algorithm: ScramHash = ScramHash.SHA_256) -> bytes:
+    return hashlib.pbkdf2_hmac(algorithm, saslprep(password).encode(), salt, iterations)
 
 
-def _mac(key: bytes, data: bytes) -> bytes:
-    return hmac.digest(key, data, "sha256")
+def _mac(key: bytes, data: bytes, algorithm: ScramHash = ScramHash.SHA_256) -> bytes:
+    return hmac.digest(key, data, algorithm)
 
 
 def _xor(left: bytes, right: bytes) -> bytes:

@@ -5,16 +5,18 @@ from __future__ import annotations
 import msgspec
 
 from flyq.broker import password_reset
+from flyq.model.security import ScramHash
 from flyq.security.audit.log import Chain, Event, read_line, verify
 from flyq.security.authn.principal_rules import certificate_user, parse_rule
 from flyq.security.authn.scram import ScramClient, ScramServer, make_credential
-from flyq.security.authn.verifier import read_verifier, write_verifier
+from flyq.security.authn.verifier import read_sha512_verifier, read_verifier, write_verifier
 from flyq.security.tls.identity import Identity, parse_identity
 from flyq.security.validation.validators import built_in
 from tests.fuzz.target import JSON, Target, text
 
 _NONCE = "a-nonce-that-is-long-enough"
 _CREDENTIAL = make_credential("secret", bytes(16), 4096)
+_SHA_512 = make_credential("secret", bytes(16), 4096, ScramHash.SHA_512)
 
 
 def _is(data: bytes, proof: bytes) -> bool:
@@ -59,7 +61,9 @@ def _scram_answer(data: bytes) -> None:
 
 def _verifier(line: str) -> None:
     user, credential = read_verifier(line)
-    assert read_verifier(write_verifier(user, credential)) == (user, credential)
+    sha512 = read_sha512_verifier(line)
+    written = write_verifier(user, credential, sha512)
+    assert (read_verifier(written), read_sha512_verifier(written)) == ((user, credential), sha512)
 
 
 _CERTIFICATE = {
@@ -96,7 +100,7 @@ TARGETS = (
     Target("password-reset", _password_reset, [b'{"verifier":"v","operator":"root","time_ms":5}'], tree=JSON),
     Target("scram", _scram, _MESSAGES),
     Target("scram-answer", _scram_answer, _ANSWERS),
-    Target("verifier", text(_verifier), [write_verifier("ann", _CREDENTIAL).encode()]),
+    Target("verifier", text(_verifier), [write_verifier("ann", _CREDENTIAL, one).encode() for one in (None, _SHA_512)]),
     Target(
         "certificate-rule", text(_rule), [b"CN=*", b"DNS=*.example.com", b"URI=flyq://c/node/1 -> node", b"O=o->ann"]
     ),

@@ -160,11 +160,18 @@ async def test_acls_and_kafka_only_keys_survive_a_restart(tmp_path: Path) -> Non
 
 
 async def test_invalid_credentials(raw: RawClient) -> None:
-    cases = [("a", 2, 4096), ("b", 1, 4095), ("c d", 1, 4096), ("good", 1, 4096), *[("twice", 1, 4096)] * 2]
+    cases = [
+        ("a", 3, 4096),
+        ("short", 2, 4096),
+        ("b", 1, 4095),
+        ("c d", 1, 4096),
+        ("good", 1, 4096),
+        *[("twice", 1, 4096)] * 2,
+    ]
     request = u.AlterCredentialsRequest(
         [u.Deletion("x", 1)], [u.Upsertion(*case, bytes(8), bytes(32)) for case in cases]
     )
-    assert codes((await raw.call(request)).results) == [91, 33, 93, 93, 0, 92]
+    assert codes((await raw.call(request)).results) == [91, 33, 93, 93, 93, 0, 92]
 
 
 _TEXTS = ["t", "t", "", "1", "*", "é\0", "x" * 32_767, "__consumer_offsets", "cleanup.policy", "preallocate", "User:a"]

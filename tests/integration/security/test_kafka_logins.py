@@ -70,13 +70,13 @@ async def test_real_clients_log_in(secure: Any) -> None:
         with kafka.KafkaProducer(**options) as other:
             offsets.append(other.send("t", b"a").get(TIMEOUT).offset)
 
-    for mechanism in ("SCRAM-SHA-256", "PLAIN"):
+    for mechanism in ("SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"):
         options = {"bootstrap_servers": address, "security_protocol": "SASL_SSL", "ssl_context": secure.tls}
         options |= {"sasl_mechanism": mechanism, "sasl_plain_username": "shop", "sasl_plain_password": PASSWORD}
         await asyncio.to_thread(blocking, mechanism, options)
         async with aiokafka.AIOKafkaProducer(**options) as producer:
             offsets.append((await producer.send_and_wait("t", b"a")).offset)
-    assert offsets == list(range(6))
+    assert offsets == list(range(9))
 
 
 async def test_old_clients_send_bare_tokens_and_repeat_their_nonce(secure: Any) -> None:
@@ -105,7 +105,7 @@ async def test_failed_logins_close_the_connection_and_back_off(secure: Any) -> N
     async with connect(secure) as raw:
         raw.send(MetadataRequest())
         assert await raw.is_closed()
-    for request, code in ((SaslHandshakeRequest("SCRAM-SHA-512"), 33), (SaslAuthenticateRequest(), 34)):
+    for request, code in ((SaslHandshakeRequest("SCRAM-SHA-1"), 33), (SaslAuthenticateRequest(), 34)):
         async with connect(secure) as raw:
             assert (await raw.call(request)).error_code == code and await raw.is_closed()
     async with logged_in(secure) as raw:

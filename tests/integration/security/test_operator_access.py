@@ -18,6 +18,8 @@ from flyq.cli.root import run
 from flyq.client.cluster.login import Login
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import AuthenticationFailed, InvalidRequest, NotAuthorized, NotAvailable, UnknownUser
+from flyq.model.security import ScramHash
+from flyq.security.authn.scram import make_credential
 from flyq.security.tls import certificates as pki
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTlsFiles, load_peer_tls
@@ -156,6 +158,8 @@ async def test_a_client_certificate_logs_in_but_cannot_identify_a_broker(secure)
 async def test_a_reset_replaces_the_password_and_is_audited(secure, capsys):
     await follow(secure, "Resetting a lost password", FLYQ_NEW_PASSWORD="a new one")
     (await secure.open(Login("admin", "a new one"))).abort()
+    sha512 = secure.broker.core.image.security.users["admin"].scram_sha512
+    assert sha512 == make_credential("a new one", sha512.salt, algorithm=ScramHash.SHA_512)
     with pytest.raises(AuthenticationFailed):
         await secure.open(secure.admin_login)
     await operator.reset_password(config_of(secure), "admin", "x", validate_only=True)

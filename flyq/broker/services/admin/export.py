@@ -90,7 +90,8 @@ def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
 
 def _user(user: User) -> s.UserChange:
     scram = None if user.scram is None else s.Scram(*msgspec.structs.astuple(user.scram))
-    return s.UserChange(s.Change.CREATE, user.name, scram)
+    sha512 = None if user.scram_sha512 is None else s.ScramSha512(*msgspec.structs.astuple(user.scram_sha512))
+    return s.UserChange(s.Change.CREATE, user.name, scram, sha512)
 
 
 def _token(token: Token) -> s.TokenChange:

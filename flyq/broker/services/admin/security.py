@@ -27,13 +27,15 @@ from flyq.metadata.commands.security_commands import (
     DeleteToken,
     DeleteUser,
     Scram,
+    ScramSha512,
     SwitchSecurity,
 )
-from flyq.metadata.controller.security import super_users
+from flyq.metadata.controller.security import password_level, super_users
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
-from flyq.model.feature_levels import CLIENT_QUOTAS_LEVEL, KAFKA_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import CLIENT_QUOTAS_LEVEL, KAFKA_LEVEL, SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.messages import security as s
 from flyq.model.messages.core import error_fields
+from flyq.model.messages.kafka_admin import KafkaUserChange
 from flyq.model.nearest import did_you_mean
 from flyq.model.quota_subjects import canonical_subject, is_client_subject
 from flyq.model.request import Peer, Reply, ServiceRequest
@@ -47,6 +49,7 @@ from flyq.model.security import (
     Acl,
     Operation,
     ResourceKind,
+    ScramHash,
     SecurityView,
     check_principal,
     user_principal,
@@ -61,6 +64,7 @@ PAGE = 1_000
 Sees: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
 """May who asks know of it?"""
 T = TypeVar("T")
+S = TypeVar("S", Scram, ScramSha512)
 
 
 class SecurityHandlers:
@@ -80,7 +84,12 @@ class SecurityHandlers:
             counts[token.principal] = counts.get(token.principal, 0) + 1
         page, following = _page(view.users, after, lambda user: self._sees(request.peer, ResourceKind.USER, user.name))
         users = [
-            s.UserInfo(user.name, user.scram is not None, user.created_ms, counts.get(USER_PREFIX + user.name, 0))
+            s.UserInfo(
+                user.name,
+                bool(user.scram or user.scram_sha512),
+                user.created_ms,
+                counts.get(USER_PREFIX + user.name, 0),
+            )
             for user in page
         ]
         return Reply(s.DescribeUsersResponse(users, following))
@@ -224,11 +233,23 @@ class SecurityController:
         if change.change is s.Change.DELETE:
             await self._propose(DeleteUser(change.name), deadline, dry_run)
             return
-        scram = _scram(change.scram)
+        scram, sha512 = _scram(Scram, change.scram), _scram(ScramSha512, change.scram_sha512)
+        only = change.only if isinstance(change, KafkaUserChange) else None
+        if (only or sha512) and self._context.image().feature_level < SCRAM_SHA_512_LEVEL:
+            await self._proposer.refresh(deadline)  # the level may just have risen, or the last broker been upgraded
+        image, level = self._context.image(), SECURITY_LEVEL
+        if only is ScramHash.SHA_512 or (sha512 and not scram):
+            level = SCRAM_SHA_512_LEVEL
+        elif sha512:
+            level = password_level(image)
+        if max(level, image.feature_level) < SCRAM_SHA_512_LEVEL:
+            sha512 = only = None
         if change.change is s.Change.CREATE:
-            await self._propose(CreateUser(change.name, self._context.wall_ms(), scram), deadline, dry_run)
+            await self._propose(
+                CreateUser(change.name, self._context.wall_ms(), scram, sha512), deadline, dry_run, level
+            )
         else:
-            await self._propose(AlterUser(change.name, scram), deadline, dry_run)
+            await self._propose(AlterUser(change.name, scram, sha512, only), deadline, dry_run, level)
 
     async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
         """Raises `UnknownToken` for one of another user, too: who may change it is judged by the user named; and
@@ -322,12 +343,12 @@ class SecurityController:
         return await self._proposer.propose(command, deadline=deadline)
 
 
-def _scram(scram: s.Scram | None) -> Scram | None:
+def _scram(kind: type[S], scram: s.Scram | s.ScramSha512 | None) -> S | None:
     if scram is None:
         return None
     if scram.iterations < MIN_SCRAM_ITERATIONS:
         raise InvalidRequest(f"{scram.iterations} iterations are too few; the minimum is {MIN_SCRAM_ITERATIONS}")
-    return Scram(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
+    return kind(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
 
 
 def _entry(acl: s.AclInfo) -> AclEntry:

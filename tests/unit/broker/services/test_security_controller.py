@@ -9,10 +9,12 @@ import pytest
 
 from flyq.broker.services.admin.security import SecurityController, SecurityHandlers
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import InvalidName, InvalidRequest, UserExists
 from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.messages import security as s
-from flyq.model.security import Acl, Operation, ResourceKind, SecurityView, User
+from flyq.model.messages.kafka_admin import KafkaUserChange
+from flyq.model.security import Acl, Operation, ResourceKind, ScramHash, SecurityView, User
 from flyq.protocol import apis
 from tests.support.metadata_cluster import MetadataCluster
 
@@ -65,3 +67,23 @@ async def test_a_dry_run_meets_a_broker_that_is_too_old(world: Any) -> None:
     security = controller(world, MetadataCluster())
     with pytest.raises(InvalidRequest, match="upgrade them first"):
         await security.change_user(ANN, asyncio.get_running_loop().time() + 60, dry_run=True)
+
+
+async def test_sha_512_credentials_wait_until_every_broker_is_upgraded(world: Any) -> None:
+    cluster = MetadataCluster(0)
+    for broker, level in ((1, 6), (2, 6), (3, 5)):
+        cluster.register(broker, level=level)
+    security, deadline = controller(world, cluster), asyncio.get_running_loop().time() + 60
+    sha256, sha512 = s.Scram(bytes(8), 4096, bytes(32), bytes(32)), s.ScramSha512(bytes(8), 4096, bytes(64), bytes(64))
+    await security.change_user(s.UserChange(s.Change.CREATE, "ann", sha256, sha512), deadline)
+    await security.change_user(KafkaUserChange(s.Change.ALTER, "ann", sha256), deadline)
+    with pytest.raises(InvalidRequest, match="upgrade them first"):
+        await security.change_user(KafkaUserChange(s.Change.ALTER, "ann", None, sha512, ScramHash.SHA_512), deadline)
+    ann = cluster.image.security.users["ann"]
+    assert cluster.image.feature_level == SECURITY_LEVEL and ann.scram and not ann.scram_sha512
+    cluster.register(3, level=6)
+    await security.change_user(s.UserChange(s.Change.ALTER, "ann", sha256, sha512), deadline)
+    assert cluster.image.feature_level == 6 and cluster.image.security.users["ann"].scram_sha512
+    assert decode_image(encode_image(cluster.image)) == cluster.image
+    await security.change_user(s.UserChange(s.Change.ALTER, "ann", sha256), deadline)  # as an older client does
+    assert cluster.image.security.users["ann"].scram_sha512 is None

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.security.authn.principal_rules import certificate_user, parse_rule
 from flyq.security.authn.scram import make_credential
-from flyq.security.authn.verifier import read_verifier, write_verifier
+from flyq.security.authn.verifier import new_credentials, read_sha512_verifier, read_verifier, write_verifier
 from flyq.security.tls.port_tls import endpoint_binding
 
 NOW = datetime.datetime.now(datetime.UTC)
@@ -92,3 +92,14 @@ def test_a_verifier_comes_back() -> None:
     for wrong in (line.replace("16384", "16"), line.replace("$", ";"), line[:-8], "ü" + line, ""):
         with pytest.raises(FlyqError):
             read_verifier(wrong)
+
+
+def test_a_second_line_holds_the_sha_512_verifier() -> None:
+    sha256, sha512 = new_credentials("pencil")
+    text = write_verifier("anna", sha256, sha512)
+    for saved in (text, text.replace("\n", "\r\n"), text.replace("\n", " \n\n")):
+        assert (read_verifier(saved), read_sha512_verifier(saved)) == (("anna", sha256), sha512)
+    assert read_sha512_verifier(write_verifier("anna", sha256)) is None
+    for wrong in (text.replace("anna", "bob", 1), text[:-9], text + text, write_verifier("anna", sha256, sha256)):
+        with pytest.raises(FlyqError):
+            read_sha512_verifier(wrong)

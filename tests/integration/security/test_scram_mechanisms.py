@@ -1,0 +1,76 @@
+"""Which passwords each SCRAM mechanism accepts after each way of changing one."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+
+import pytest
+
+from flyq.kafka.tables import users as u
+from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
+from tests.support.kafka import raw_client
+
+BITS = {1: 256, 2: 512}
+
+
+@pytest.fixture
+async def secure(monkeypatch, secure):
+    monkeypatch.setattr("flyq.security.authn.attempts.LoginBackoff.wait", lambda *_: 0)
+    await secure.broker.stop()
+    await secure.start(FLYQ_KAFKA__ENABLED="true", FLYQ_KAFKA__PORT="0")
+    return secure
+
+
+async def log_in(raw, bits, user, password):
+    """Returns the error message, if any."""
+    name, first = f"sha{bits}", f"n={user},r={'n' * 32}".encode()
+    await raw.call(SaslHandshakeRequest(f"SCRAM-SHA-{bits}"))
+    challenge = (await raw.call(SaslAuthenticateRequest(b"n,," + first))).auth_bytes
+    nonce, salt, iterations = (part[2:] for part in challenge.split(b","))
+    salted = hashlib.pbkdf2_hmac(name, password.encode(), base64.b64decode(salt), int(iterations))
+    key, final = hmac.digest(salted, b"Client Key", name), b"c=biws,r=" + nonce
+    signature = hmac.digest(hashlib.new(name, key).digest(), b",".join((first, challenge, final)), name)
+    proof = base64.b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))
+    return (await raw.call(SaslAuthenticateRequest(final + b",p=" + proof))).error_message
+
+
+async def refusal(secure, bits, user, password):
+    async with raw_client(secure.broker.kafka_address, secure.tls) as raw:
+        return await log_in(raw, bits, user, password)
+
+
+async def accepted(secure, password):
+    return [bits for bits in BITS.values() if not await refusal(secure, bits, "ann", password)]
+
+
+async def test_native_changes_cover_both_mechanisms_and_kafka_changes_one(secure):
+    async def alter(mechanism, password=None):
+        if password is None:
+            request = u.AlterCredentialsRequest([u.Deletion("ann", mechanism)])
+        else:
+            salted = hashlib.pbkdf2_hmac(f"sha{BITS[mechanism]}", password.encode(), bytes(16), 4096)
+            request = u.AlterCredentialsRequest([], [u.Upsertion("ann", mechanism, 4096, bytes(16), salted)])
+        return (await raw.call(request)).results[0].error_code
+
+    async def described():
+        [result] = (await raw.call(u.DescribeCredentialsRequest([u.UserName("ann")]))).results
+        return result.error_code or {info.mechanism: info.iterations for info in result.credential_infos}
+
+    async with secure.connect() as client, raw_client(secure.broker.kafka_address, secure.tls) as raw:
+        assert await log_in(raw, 512, "admin", secure.admin_login.password) is None  # written by `cluster init`
+        assert await alter(2, "first") == 0
+        assert (await accepted(secure, "first"), await described()) == ([512], {2: 4096})
+        assert (await client.admin.describe_users())["ann"].password
+        await client.admin.alter_user("ann", "second")
+        assert (await accepted(secure, "first"), await accepted(secure, "second")) == ([], [256, 512])
+        assert await alter(1, "third") == 0
+        assert (await accepted(secure, "second"), await accepted(secure, "third")) == ([512], [256])
+        assert await described() == {1: 4096, 2: 16384}
+        assert [await alter(2), await alter(2), await described()] == [0, 91, {1: 4096}]
+        message = await refusal(secure, 512, "ann", "third")
+        assert "no SCRAM-SHA-512 credential" in message and message == await refusal(secure, 512, "nobody", "third")
+        assert await alter(2, "third") == 0
+        await client.admin.alter_user("ann", None)
+        assert (await accepted(secure, "third"), await described()) == ([], 91)
