@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import compress
+
+from msgspec.structs import astuple
+
 from flyq.kafka.session import OPERATIONS
 from flyq.kafka.tables.acls import AclBinding, AclFilter
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_ACL_PATTERN
 from flyq.model.messages.security import AclInfo
-from flyq.model.security import ANONYMOUS, CLUSTER, ResourceKind, resource_name
+from flyq.model.security import ANONYMOUS, CLUSTER, ResourceKind, check_pattern, check_principal, resource_name
+from flyq.security.authz.authorizer import check_acl_operation
 
 _ANY = 1
 _MATCH, _LITERAL, _PREFIXED = 2, 3, 4
@@ -20,7 +26,7 @@ _OPERATION_CODES = {operation: code for code, operation in OPERATIONS.items()}
 
 
 def to_acl(binding: AclBinding) -> AclInfo:
-    """Raises `InvalidRequest`. The service checks the names."""
+    """Raises `InvalidRequest` or `InvalidName`."""
     kind, name = _KINDS.get(binding.resource_type), binding.resource_name
     if kind is None:
         raise InvalidRequest("the resource must be a topic, a group, a transactional id or the cluster")
@@ -42,6 +48,9 @@ def to_acl(binding: AclBinding) -> AclInfo:
     elif kind in _ESCAPED and (prefix or name != "*"):
         name = resource_name(name.encode())
     principal = ANONYMOUS if binding.principal == _ANONYMOUS else binding.principal
+    check_principal(principal, every=True)
+    check_pattern(kind, name, prefix)
+    check_acl_operation(OPERATIONS[binding.operation], kind)
     return AclInfo(principal, OPERATIONS[binding.operation], kind, name, prefix, binding.permission_type == _ALLOW)
 
 
@@ -63,19 +72,35 @@ def to_binding(acl: AclInfo) -> AclBinding | None:
     )
 
 
-def matches(wanted: AclFilter, binding: AclBinding) -> bool:
-    if not (
-        wanted.principal_filter in (None, binding.principal)
-        and wanted.resource_type_filter in (_ANY, binding.resource_type)
-        and wanted.pattern_type_filter in (_ANY, _MATCH, binding.resource_pattern_type)
-        and wanted.host_filter in (None, binding.host)
-        and wanted.operation in (_ANY, binding.operation)
-        and wanted.permission_type in (_ANY, binding.permission_type)
-    ):
-        return False
-    name = wanted.resource_name_filter
-    if name is None or wanted.pattern_type_filter != _MATCH:
-        return name in (None, binding.resource_name)
-    if binding.resource_pattern_type == _PREFIXED:
-        return name.startswith(binding.resource_name)
-    return binding.resource_name in ("*", name)
+class BindingIndex:
+    """Finds the bindings that match a filter without scanning them for each filter.
+
+    There is one table for each combination of fields that filters specify, built when it is first needed.
+    """
+
+    def __init__(self, bindings: Sequence[AclBinding]) -> None:
+        self._rows = [astuple(binding) for binding in bindings]
+        self._prefix_lengths = {len(one.resource_name) for one in bindings if one.resource_pattern_type == _PREFIXED}
+        self._tables: dict[tuple[bool, ...], dict[tuple[object, ...], list[int]]] = {}
+
+    def find(self, wanted: AclFilter) -> list[int]:
+        """Return the positions of the matching bindings, in order."""
+        name, pattern_type = wanted.resource_name_filter, wanted.pattern_type_filter
+        patterns = {(name, None if pattern_type in (_ANY, _MATCH) else pattern_type)}
+        if pattern_type == _MATCH and name is not None:
+            patterns = {(name, _LITERAL), ("*", _LITERAL), *((name[:n], _PREFIXED) for n in self._prefix_lengths)}
+        kind, operation, permission = (
+            None if code == _ANY else code
+            for code in (wanted.resource_type_filter, wanted.operation, wanted.permission_type)
+        )
+        rest = wanted.principal_filter, wanted.host_filter, operation, permission
+        return sorted(at for pattern in patterns for at in self._lookup((kind, *pattern, *rest)))
+
+    def _lookup(self, fields: tuple[object, ...]) -> Sequence[int]:
+        """`fields` are in the order of `AclBinding`; None matches any value."""
+        specified = tuple(field is not None for field in fields)
+        if specified not in self._tables:
+            table = self._tables[specified] = {}
+            for at, row in enumerate(self._rows):
+                table.setdefault(tuple(compress(row, specified)), []).append(at)
+        return self._tables[specified].get(tuple(compress(fields, specified)), ())

@@ -7,14 +7,15 @@ from collections.abc import Sequence
 
 from msgspec.structs import astuple
 
-from flyq.kafka.acl_bindings import matches, to_acl, to_binding
+from flyq.kafka.acl_bindings import BindingIndex, to_acl, to_binding
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, Outcome, report
 from flyq.kafka.session import Call
 from flyq.kafka.tables import acls as t
+from flyq.metadata.controller.security import TOO_MANY_ACLS
 from flyq.model import errors as e
-from flyq.model.limits import MAX_ACLS
+from flyq.model.limits import MAX_ACLS, MAX_ACLS_PER_COMMAND
 from flyq.model.messages import security as s
 
 _ERRORS: Overrides = {**CLUSTER_ERRORS, e.InvalidName: Code.INVALID_REQUEST}
@@ -35,10 +36,11 @@ async def _existing(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
 
 async def describe(call: Call, request: t.AclFilter) -> t.DescribeAclsResponse:
     resources: dict[tuple[int, str, int], list[t.AclEntry]] = {}
-    for _, one in await _existing(call):
-        if matches(request, one):
-            entry = t.AclEntry(one.principal, one.host, one.operation, one.permission_type)
-            resources.setdefault((one.resource_type, one.resource_name, one.resource_pattern_type), []).append(entry)
+    bindings = [binding for _, binding in await _existing(call)]
+    for at in BindingIndex(bindings).find(request):
+        one = bindings[at]
+        entry = t.AclEntry(one.principal, one.host, one.operation, one.permission_type)
+        resources.setdefault((one.resource_type, one.resource_name, one.resource_pattern_type), []).append(entry)
     return t.DescribeAclsResponse(resources=[t.ResourceAcls(*key, acls) for key, acls in resources.items()])
 
 
@@ -49,11 +51,18 @@ async def create(call: Call, request: t.CreateAclsRequest) -> t.CreateAclsRespon
     except e.FlyqError as error:
         _report_all(results, error)
         return t.CreateAclsResponse(0, results)
+    # Refusing an ACL here is cheap, whereas each refusal by the service takes a command that reads all ACLs.
+    known = set(map(astuple, call.broker.image.security.acls))
     for binding, result in zip(request.creations, results, strict=True):
         try:
-            entries.append((to_acl(binding), result))
+            acl = to_acl(binding)
+            if len(known) >= MAX_ACLS and astuple(acl) not in known:
+                raise e.InvalidRequest(TOO_MANY_ACLS)
         except e.FlyqError as error:
-            report(result, error)
+            report(result, error, _ERRORS)
+        else:
+            known.add(astuple(acl))
+            entries.append((acl, result))
     await _apply(call, entries, add=True)
     return t.CreateAclsResponse(0, results)
 
@@ -67,11 +76,12 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
     except e.FlyqError as error:
         _report_all(results, error)
         return t.DeleteAclsResponse(0, results)
+    index = BindingIndex([binding for _, binding in existing])
     for wanted, result in zip(request.filters, results, strict=True):
         if len(entries) > MAX_ACLS:  # bounds the response to overlapping filters
             report(result, e.InvalidRequest(f"the preceding filters already have more than {MAX_ACLS} matches"))
             continue
-        found = [(acl, t.DeletedAcl(0, None, *astuple(one))) for acl, one in existing if matches(wanted, one)]
+        found = [(existing[at][0], t.DeletedAcl(0, None, *astuple(existing[at][1]))) for at in index.find(wanted)]
         result.matching_acls = [deleted for _, deleted in found]
         entries += found
         await asyncio.sleep(0)
@@ -81,9 +91,11 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
 
 async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, add: bool) -> None:
     """Kafka decides each ACL on its own, but the service is all or nothing, so a rejected batch is split."""
-    acls = [acl for acl, _ in entries]
-    if not acls:
+    if not 0 < len(entries) <= MAX_ACLS_PER_COMMAND:
+        for at in range(0, len(entries), MAX_ACLS_PER_COMMAND):
+            await _apply(call, entries[at : at + MAX_ACLS_PER_COMMAND], add=add)
         return
+    acls = [acl for acl, _ in entries]
     try:
         await call.run(s.AlterAclsRequest(acls) if add else s.AlterAclsRequest(remove=acls), s.AlterAclsResponse)
     except e.FlyqError as error:

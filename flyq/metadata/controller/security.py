@@ -33,7 +33,7 @@ from flyq.metadata.image.records import SecurityChanged
 from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
 from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
-from flyq.model.quota_subjects import split_subject
+from flyq.model.quota_subjects import join_subject
 from flyq.model.security import (
     ANONYMOUS,
     EVERY_USER,
@@ -53,6 +53,7 @@ from flyq.model.security import (
     user_principal,
 )
 
+TOO_MANY_ACLS = f"a cluster can have at most {MAX_ACLS} ACLs; combine them with prefixes or *"
 EXPIRED_FOR_MS = 30 * 24 * 60 * 60 * 1000
 """So long an expired token is still shown; then the next new one takes it away."""
 
@@ -81,7 +82,7 @@ def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decisi
         raise UserExists(f"user {name} already exists")
     _check_room(view.users, MAX_USERS, "users")
     user = User(name, _credential(command.scram), command.time_ms, index, _sha512(image, command.scram_sha512))
-    return _changed(view, index, users={**view.users, name: user})
+    return _changed(view, index, users=_copy(view.users) | {name: user})
 
 
 def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision:
@@ -91,7 +92,7 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     scram = user.scram if command.only is ScramHash.SHA_512 else _credential(command.scram)
     sha512 = user.scram_sha512 if command.only is ScramHash.SHA_256 else _sha512(image, command.scram_sha512)
     user = User(user.name, scram, user.created_ms, index, sha512)
-    return _changed(view, index, users={**view.users, user.name: user})
+    return _changed(view, index, users=_copy(view.users) | {user.name: user})
 
 
 def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decision:
@@ -99,13 +100,14 @@ def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decisi
     view = _view(image)
     name = _user(view, command.name).name
     principal = user_principal(name)
+    clients = join_subject(principal, "")
     return _changed(
         view,
         index,
         users=_without(view.users, name),
         tokens={token_id: token for token_id, token in view.tokens.items() if token.principal != principal},
         acls=tuple(acl for acl in view.acls if acl.principal != principal),
-        quotas={subject: quota for subject, quota in view.quotas.items() if split_subject(subject)[0] != principal},
+        quotas={key: quota for key, quota in view.quotas.items() if key != principal and not key.startswith(clients)},
     )
 
 
@@ -156,7 +158,7 @@ def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision
     kept = tuple(acl for acl in view.acls if acl not in unwanted) if unwanted else view.acls
     acls = _with(kept, map(_acl, command.add))
     if len(acls) > MAX_ACLS:
-        raise InvalidRequest(f"a cluster can have at most {MAX_ACLS} ACLs; combine them with prefixes or *")
+        raise InvalidRequest(TOO_MANY_ACLS)
     reply = {"added": len(acls) - len(kept), "removed": len(view.acls) - len(kept)}
     return _changed(view, index, reply, acls=acls) if acls != view.acls else ((), Reply(reply))
 
@@ -194,7 +196,8 @@ def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = N
         if isinstance(value, dict):
             changed[field] = MappingProxyType(value)
     after = msgspec.structs.replace(view, index=index, **changed)
-    if after.enabled and not super_users(after):
+    # Other changes cannot remove a super user, so they need not read all ACLs.
+    if after.enabled and changed.keys() & {"enabled", "acls"} and not super_users(after):
         raise InvalidRequest(
             "this change would remove the last super user; first allow another user all operations on all resources"
         )
@@ -232,7 +235,14 @@ def _with(acls: tuple[Acl, ...], more: Iterable[Acl]) -> tuple[Acl, ...]:
 
 
 def _without(items: Mapping[str, Any], key: str) -> dict[str, Any]:
-    return {name: item for name, item in items.items() if name != key}
+    rest = _copy(items)
+    rest.pop(key, None)
+    return rest
+
+
+def _copy(items: Mapping[str, Any]) -> dict[str, Any]:
+    """`dict()` would look up each key through the proxy, which is many times slower."""
+    return items.copy() if isinstance(items, MappingProxyType) else dict(items)
 
 
 def _check_room(items: Mapping[str, object], most: int, what: str) -> None:

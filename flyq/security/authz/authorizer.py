@@ -10,7 +10,9 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
+from flyq.model.errors import InvalidRequest
 from flyq.model.security import ANONYMOUS, CLUSTER, Acl, Operation, ResourceKind, SecurityView
+from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 
 MAX_REMEMBERED = 50_000
 """Answers that are kept; names come from requests, so their number has a bound. Some 150 bytes each."""
@@ -128,3 +130,10 @@ def _fits(rule: Acl, name: str) -> bool:
 
 def _is_about_all(rule: Acl) -> bool:
     return rule.pattern == "*" and not rule.prefix
+
+
+def check_acl_operation(operation: Operation, kind: ResourceKind) -> None:
+    """Raise `InvalidRequest` unless a new ACL may combine this operation and kind of resource."""
+    valid = {*ACL_OPERATIONS.get(kind, ()), *KAFKA_ACL_OPERATIONS.get(kind, ())}
+    if operation not in valid:
+        raise InvalidRequest(f"{operation} does not apply to {kind}; valid operations: {', '.join(sorted(valid))}")

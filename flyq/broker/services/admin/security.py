@@ -54,8 +54,8 @@ from flyq.model.security import (
     check_principal,
     user_principal,
 )
-from flyq.security.authz.authorizer import decide
-from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
+from flyq.security.authz.authorizer import check_acl_operation, decide
+from flyq.security.authz.permissions import KAFKA_ACL_OPERATIONS
 from flyq.security.quotas import RATES
 
 PAGE = 1_000
@@ -287,12 +287,7 @@ class SecurityController:
     async def change_acls(self, change: s.AlterAclsRequest, asker: str, deadline: float) -> s.AlterAclsResponse:
         """Raises `InvalidName`, and `NotAuthorized` for who would lock himself out by switching access control on."""
         for acl in change.add:
-            valid = {*ACL_OPERATIONS.get(acl.resource_kind, ()), *KAFKA_ACL_OPERATIONS.get(acl.resource_kind, ())}
-            if acl.operation not in valid:
-                known = ", ".join(sorted(valid))
-                raise InvalidRequest(
-                    f"{acl.operation} does not apply to {acl.resource_kind}; valid operations: {known}"
-                )
+            check_acl_operation(acl.operation, acl.resource_kind)
         reply: dict[str, Any] = {}
         if change.add or change.remove:
             command = AlterAcls([_entry(acl) for acl in change.add], [_entry(acl) for acl in change.remove])
