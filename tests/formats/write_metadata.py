@@ -62,10 +62,11 @@ from flyq.metadata.commands.security_commands import (
     DeleteToken,
     DeleteUser,
     Scram,
+    ScramSha512,
     SwitchSecurity,
 )
 from flyq.metadata.machine import MetadataMachine
-from flyq.model.security import Operation, ResourceKind
+from flyq.model.security import Operation, ResourceKind, ScramHash
 from flyq.raft.hints import encode_hint
 from flyq.raft.journal_format import (
     KIND_COMMAND,
@@ -243,6 +244,7 @@ def journal(base: tuple[int, int], groups: list[list[Entry]]) -> bytes:
 LEVEL_6_COMMANDS: dict[str, Command] = {
     "set_disk_state": SetDiskState(1, 7, full=True, stalled=False),
     "alter_broker_configs": AlterBrokerConfigs(1, {"leader.replication.throttled.rate": "1000"}, ["other"]),
+    "alter_user_sha512": AlterUser("ci", None, ScramSha512(bytes(16), 4096, bytes(64), bytes(64)), ScramHash.SHA_512),
     "acknowledge_loss": AcknowledgeLoss(2, 1, 3),
     "rewind_offsets": RewindOffsets(2, 1, 3, [Rewind(b"billing", 9, 40)]),
 }
