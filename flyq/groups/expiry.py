@@ -1,4 +1,4 @@
-"""Find expired committed offsets and tombstones (O4, O5). The controller checks them again before removal."""
+"""Find expired committed offsets, groups and tombstones (O4, O5). The controller checks them again before removal."""
 
 from __future__ import annotations
 
@@ -11,6 +11,10 @@ from flyq.model.limits import MAX_COMMIT_ENTRIES
 
 TOMBSTONE_MS = 24 * 3_600_000
 """So long a reader of the log may be behind and still learn that an offset is gone."""
+UNUSED_GROUP_MS = 600_000
+"""How long an unused group without a configuration is kept. Kafka removes such groups at this interval."""
+MAX_GROUPS_PER_COMMAND = 2_000
+"""So many of the longest ids fit in a command."""
 
 
 def expired(
@@ -32,6 +36,7 @@ def expired(
         for at in range(0, len(entries), MAX_COMMIT_ENTRIES):
             some = entries[at : at + MAX_COMMIT_ENTRIES]
             yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, max(0, wall_ms - keep), some)
+    yield from _unused_groups(partition, wall_ms, retention_ms)
     below = 0
     for tombstone in partition.tombstones:
         if tombstone.time_ms >= wall_ms - tombstone_ms:
@@ -39,6 +44,20 @@ def expired(
         below = tombstone.log_offset + 1
     if below:
         yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, tombstones_below=below)
+
+
+def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int) -> Iterator[ExpireOffsets]:
+    by_cutoff: dict[int, list[bytes]] = {}
+    for group_id, group in partition.groups.items():
+        keep = int(group.configs.get(RETENTION_MS, retention_ms))
+        before_ms = wall_ms - (keep if group.configs else min(keep, UNUSED_GROUP_MS))
+        if group.is_unused and group.emptied_ms < before_ms:
+            by_cutoff.setdefault(before_ms, []).append(group_id)
+    for before_ms, ids in sorted(by_cutoff.items()):
+        ids.sort()
+        for start in range(0, len(ids), MAX_GROUPS_PER_COMMAND):
+            part = ids[start : start + MAX_GROUPS_PER_COMMAND]
+            yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, before_ms, groups=part)
 
 
 def _old(group_id: bytes, group: GroupState, before_ms: int) -> Iterator[tuple[bytes, int, int]]:

@@ -380,7 +380,7 @@ class GroupFull(MetadataError, code=118):
 
 
 class UnknownGroup(MetadataError, code=119):
-    """The group does not exist; a group without members or offsets is removed."""
+    """The group does not exist; a group without members or offsets is removed after a while."""
 
 
 # -- client: 120-149 --------------------------------------------------------------------------------------

@@ -16,6 +16,8 @@ RESTORE_LEVEL = 5
 """Topics that are restored from a backup."""
 DISK_STATE_LEVEL = 6
 """Brokers that report a full or stalled disk."""
+UNUSED_GROUPS_LEVEL = 6
+"""Groups without members or offsets."""
 DATA_LOSS_LEVEL = 6
 """Acknowledging a data loss, and rewinding committed offsets after one."""
 CLIENT_QUOTAS_LEVEL = 6

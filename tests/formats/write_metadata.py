@@ -245,6 +245,8 @@ LEVEL_6_COMMANDS: dict[str, Command] = {
     "set_disk_state": SetDiskState(1, 7, full=True, stalled=False),
     "alter_broker_configs": AlterBrokerConfigs(1, {"leader.replication.throttled.rate": "1000"}, ["other"]),
     "alter_user_sha512": AlterUser("ci", None, ScramSha512(bytes(16), 4096, bytes(64), bytes(64)), ScramHash.SHA_512),
+    "set_group_new": SetGroup(1, b"planned", {"max.members": "3"}, time_ms=5_000),
+    "expire_groups": ExpireOffsets(1, 0, 9_000, 6_000, groups=[b"planned"]),
     "acknowledge_loss": AcknowledgeLoss(2, 1, 3),
     "rewind_offsets": RewindOffsets(2, 1, 3, [Rewind(b"billing", 9, 40)]),
 }

@@ -18,14 +18,16 @@ from flyq.groups.commits import AnyCommit, Batch, CommitQueue, Done
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment, Output, Propose, Token
+from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
-from flyq.metadata.commands.commands import Command, encode_command
+from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit, SetClassicGroup
 from flyq.metadata.image.delta import delta_between, groups_delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown, RequestTimedOut
+from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.raft.interfaces import Applied
@@ -159,6 +161,8 @@ class GroupDriver:
     async def _propose_for_coordinator(self, wanted: Propose) -> None:
         try:
             async with self._gate:
+                if should_keep_unused_groups(self._image, wanted.command):
+                    await self._agreed(SetFeatureLevel(UNUSED_GROUPS_LEVEL))
                 error = await self._agreed(wanted.command)
         finally:
             self._proposed.discard(wanted.purpose)

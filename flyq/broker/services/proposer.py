@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from flyq.broker.services.context import ClusterContext
+from flyq.groups.unused import should_keep_unused_groups
 from flyq.metadata.commands.commands import (
     AddPartitions,
     AlterTopicConfigs,
@@ -20,7 +21,7 @@ from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.replay import replay_all
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, StorageFull
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
+from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 
 _PROPOSALS_AT_ONCE = 64
 """Proposals of one handler under way: enough to share each fsync, few enough to leave room for others."""
@@ -64,6 +65,8 @@ class Proposer:
                 if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
                     # Not earlier: until a group needs the level, brokers can be downgraded.
                     await self.raise_level(START_OFFSETS_LEVEL, deadline)
+                if should_keep_unused_groups(self._context.image(), command):
+                    await self.raise_level(UNUSED_GROUPS_LEVEL, deadline)
                 return await self._commit(command, deadline)
         except TimeoutError:
             raise RequestTimedOut(

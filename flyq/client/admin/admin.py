@@ -364,7 +364,7 @@ class Admin:
         *,
         timeout_ms: int | timedelta = 30_000,
     ) -> None:
-        """Change the configuration of a group.
+        """Change the configuration of a group, creating the group if needed.
 
         Args:
             group: The group ID.
@@ -375,7 +375,7 @@ class Admin:
 
         Raises:
             InvalidConfig: A configuration key or value is invalid.
-            UnknownGroup: The group does not exist.
+            UnknownGroup: The group does not exist, and a broker is older than 0.3.0.
         """
         await self._groups.alter_group(group, set, remove, timeout_ms=to_ms(timeout_ms))
 

@@ -119,13 +119,12 @@ class RestorePlan:
                 for entry in group.offsets
                 if (end := ends.get((entry.topic_id, entry.partition))) is not None
             ]
-            if not offsets:
-                continue
             present = existing.get(group.group) or ExportedGroup(group.group, 0, {}, [])
-            if present.members:
+            if offsets and present.members:
                 raise GroupHasMembers(f"group {group_text(group.group)} has members; stop them to restore its offsets")
             configs = {key: value for key, value in group.configs.items() if key not in present.configs}
-            groups.append(ExportedGroup(group.group, 0, configs, offsets))
+            if offsets or (configs and not group.offsets and self._options.topics is None):
+                groups.append(ExportedGroup(group.group, 0, configs, offsets))
         return groups
 
     def _add_access(self, principal: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import TypeVar
 
 from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
@@ -16,6 +17,7 @@ from flyq.model.errors import (
     GroupHasMembers,
     MetadataConflict,
     OffsetConflict,
+    UnknownGroup,
     UserExists,
     error_from_code,
 )
@@ -125,7 +127,8 @@ class RestoreRun:
                 response, _ = await call(apis.OFFSET_COMMIT, request, o.OffsetCommitResponse)
                 _check(response.partitions, OffsetConflict, GroupHasMembers)  # Kafka groups take no start offsets
         if group.configs:
-            await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs), o.GroupResult)
+            with suppress(UnknownGroup):  # brokers before 0.3.0 cannot keep a group without offsets
+                await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs), o.GroupResult)
 
     async def _restore_access(self, additions: b.ClusterMetadata) -> None:
         call = self._remote.call

@@ -101,6 +101,8 @@ class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fiel
     set: Annotated[dict[Text, Text], Meta(max_length=20)] = {}
     remove: Annotated[list[Text], Meta(max_length=20)] = []
     expected: Annotated[dict[Text, Text | None], Meta(max_length=20)] | None = None
+    time_ms: TimeMs | None = None
+    """Needs feature level 6. If set, a group that does not exist is created."""
 
 
 class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknown_fields=True):
@@ -172,6 +174,8 @@ class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_un
     before_ms: TimeMs = 0
     entries: Annotated[list[tuple[GroupId, TopicId, Number]], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
     tombstones_below: Offset = 0
+    groups: Annotated[list[GroupId], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
+    """Removed if they have been unused since `before_ms`. Such groups exist only from feature level 6."""
 
 
 class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 
+from msgspec.structs import replace
+
 from flyq.metadata.image.group_image import (
     DELETED_TOPIC_COST,
     GroupState,
@@ -16,8 +18,10 @@ from flyq.metadata.image.group_image import (
     group_cost,
     member_cost,
 )
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
 from flyq.model.errors import GroupFull
+from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES
 
 
@@ -51,11 +55,14 @@ class PartitionDraft:
                 f"{MAX_OFFSETS_PARTITION_BYTES} bytes; delete unused groups"
             )
 
-    def record(self, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
+    def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
         """What has changed; nothing when nothing has."""
         groups, size = [], self._before.size + self.grown
+        # Unused groups without a configuration must not take the space that active ones need.
+        has_room = size <= MAX_OFFSETS_PARTITION_BYTES // 2
         for group_id, draft in self._groups.items():
-            after = draft.after()
+            keep = bool(draft.configs) or (has_room and draft.before is not None)
+            after = draft.after(keep_unused=keep and image.feature_level >= UNUSED_GROUPS_LEVEL)
             if after is not draft.before:
                 groups.append((group_id, after))
                 if after is None or draft.before is None or after.configs is not draft.before.configs:
@@ -81,7 +88,7 @@ def _cost(group_id: bytes, group: GroupState | None) -> int:
 
 
 class GroupDraft:
-    """One group. It exists while it has members, offsets or deleted topics."""
+    """The pending changes of one group."""
 
     def __init__(self, group_id: bytes, before: GroupState | None, partition: PartitionDraft) -> None:
         self.group_id = group_id
@@ -98,6 +105,18 @@ class GroupDraft:
         self.classic = self._base.classic
         self.classic_index = self._base.classic_index
         self._emptied_ms = self._base.emptied_ms
+        self._changed_ms = 1
+        self._remove_if_unused = False
+
+    def configure(self, configs: Mapping[str, str], time_ms: int) -> None:
+        """Replace the configuration. Raises `GroupFull` if there is no room for a new group."""
+        if self.before is None:
+            self._partition.check_room(group_cost(self.group_id, GroupState(configs=configs)))
+        self.configs, self._changed_ms = configs, max(self._changed_ms, time_ms)
+
+    def remove_if_unused(self) -> None:
+        """Remove the group with this command, unless it still has members, offsets or deleted topics."""
+        self._remove_if_unused = True
 
     # -- members --------------------------------------------------------------------------------------------
 
@@ -189,6 +208,7 @@ class GroupDraft:
         if before is not None:
             self._partition.grown -= entry_cost(before)
             self._offsets[key] = None
+            self._changed_ms = max(self._changed_ms, time_ms)
             self._partition.written.append(WrittenOffset(self.group_id, *key, None, max(time_ms, before.time_ms)))
 
     def set_deleted_topic(self, name: str, deleted: tuple[int, int] | None) -> None:
@@ -199,9 +219,11 @@ class GroupDraft:
 
     # -- outcome --------------------------------------------------------------------------------------------
 
-    def after(self) -> GroupState | None:
+    def after(self, *, keep_unused: bool) -> GroupState | None:
         """The group as it is now; the one before when nothing has changed, None when it has vanished (O4)."""
         base = self._base
+        if self._remove_if_unused and base.is_unused:
+            return None
         unchanged = self.configs is base.configs and self._deleted_topics is base.deleted_topics
         if unchanged and self.classic_index == base.classic_index and not self._members and not self._offsets:
             return self.before
@@ -216,4 +238,8 @@ class GroupDraft:
             self.classic,
             self.classic_index,
         )
-        return after if len(after.members) or len(after.offsets) or len(after.deleted_topics) else None
+        if not after.is_unused:
+            return after
+        if self._remove_if_unused or not keep_unused:
+            return None
+        return replace(after, emptied_ms=max(self._emptied_ms, self._changed_ms))

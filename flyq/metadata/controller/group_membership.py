@@ -23,7 +23,7 @@ from flyq.model.errors import (
     UnknownMember,
     UnreleasedInstance,
 )
-from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.names import group_text
 
 
@@ -89,7 +89,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
             kafka=None if command.subscription is None else KafkaMember(index, command.subscription),
         )
     )
-    return draft.record(), Reply({"epoch": index})
+    return draft.record(image), Reply({"epoch": index})
 
 
 def _inherited(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[PartitionKey, int]:
@@ -140,7 +140,7 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
             raise InvalidRequest(f"member {command.member.hex()} is not a Kafka client")
         kafka = KafkaMember(kafka.joined, command.subscription)
     group.set_member(msgspec.structs.replace(member, epoch=index, assigned=assigned, topics=topics, kafka=kafka))
-    return draft.record(), Reply({"epoch": index})
+    return draft.record(image), Reply({"epoch": index})
 
 
 def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> Decision:
@@ -156,14 +156,16 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
         raise InvalidRequest(f"member {command.member.hex()} is not a static member and cannot leave temporarily")
     elif not member.away:
         group.set_member(msgspec.structs.replace(member, away=True))
-    return draft.record(), Reply({"members": group.member_count})
+    return draft.record(image), Reply({"members": group.member_count})
 
 
 def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
     """Compare-and-set of the group's configuration."""
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
-    if group.before is None:
+    if command.time_ms is not None and image.feature_level < UNUSED_GROUPS_LEVEL:
+        raise InvalidRequest(f"creating a group by configuring it needs feature level {UNUSED_GROUPS_LEVEL}")
+    if group.before is None and command.time_ms is None:
         raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
     present = group.configs
     for key, value in (command.expected or {}).items():
@@ -176,5 +178,5 @@ def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
     after = dict(sorted((kept | added).items()))
     if after == dict(present):
         return (), Reply({"configs": after})
-    group.configs = after
-    return draft.record(), Reply({"configs": after})
+    group.configure(after, command.time_ms or 0)
+    return draft.record(image), Reply({"configs": after})

@@ -70,7 +70,7 @@ def apply_commits(
             draft = drafts[partition.number] = PartitionDraft(partition, index)
         group = draft.group(commit.group)
         results.append([apply(image, draft, group, commit, wanted) for wanted in commit.offsets])
-    records = [record for _, draft in sorted(drafts.items()) for record in draft.record()]
+    records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]
     return tuple(records), Reply({"results": results})
 
 
@@ -152,7 +152,7 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
     group = _without_members(draft, command.group)
     for reset in command.offsets:
         _reset(image, draft, group, reset, command.time_ms)
-    return draft.record(), Reply({"offsets": len(command.offsets), "index": index})
+    return draft.record(image), Reply({"offsets": len(command.offsets), "index": index})
 
 
 def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset: OffsetReset, time_ms: int) -> None:
@@ -201,7 +201,7 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
         except GroupFull:  # the marker can be longer than the member id
             group.write(key, entry)
         changed.append(True)
-    records = [record for _, draft in sorted(drafts.items()) for record in draft.record()]
+    records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]
     return tuple(records), Reply({"changed": changed})
 
 
@@ -221,12 +221,13 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
     group = _without_members(draft, command.group)
     if group.before is None:
         raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
+    group.remove_if_unused()
     for name in group.before.deleted_topics:
         group.set_deleted_topic(name, None)
     keys = group.all_keys()
     for key in keys:
         group.erase(key, command.time_ms)
-    return draft.record(), Reply({"offsets": len(keys)})
+    return draft.record(image), Reply({"offsets": len(keys)})
 
 
 def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> Decision:
@@ -248,13 +249,17 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
         if entry is None or group.member_count or max(entry.time_ms, group.emptied_ms) >= command.before_ms:
             continue
         group.erase(key, command.time_ms)
+        group.remove_if_unused()
         expired += 1
+    for group_id in command.groups:
+        if (state := partition.groups.get(group_id)) is not None and state.emptied_ms < command.before_ms:
+            draft.group(group_id).remove_if_unused()
     _expire_deleted_topics(partition, draft, command)
     below = min(command.tombstones_below, partition.next_offset)
     oldest = next(iter(partition.tombstones), None)
     if oldest is None or oldest.log_offset >= below:
         below = 0
-    return draft.record(below), Reply({"expired": expired})
+    return draft.record(image, below), Reply({"expired": expired})
 
 
 def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
@@ -265,3 +270,4 @@ def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, c
         for topic_id, name in group.expired_topics(command.before_ms).items() if group is not None else ():
             if (group_id, topic_id) in named:
                 draft.group(group_id).set_deleted_topic(name, None)
+                draft.group(group_id).remove_if_unused()

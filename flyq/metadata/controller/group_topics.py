@@ -104,5 +104,5 @@ def _change_groups(
         draft = PartitionDraft(partition, index)
         for group_id in group_ids:
             change(draft, draft.group(group_id))
-        records += draft.record()
+        records += draft.record(image)
     return tuple(records)

@@ -67,7 +67,7 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
             )
         )
     group.classic, group.classic_index = command.generation, index
-    return draft.record(), Reply()
+    return draft.record(image), Reply()
 
 
 def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaOffsets) -> Decision:
@@ -151,4 +151,4 @@ def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> 
     for key in command.partitions:
         if (entry := group.entry(key)) is not None and entry.index <= command.seen:
             group.erase(key, command.time_ms)
-    return draft.record(), Reply()
+    return draft.record(image), Reply()

@@ -104,6 +104,11 @@ class GroupState(msgspec.Struct, frozen=True):
     classic_index: int = 0
     """The Raft index of the last `set-classic-group`."""
 
+    @property
+    def is_unused(self) -> bool:
+        """Whether the group has no members, offsets or deleted topics. `emptied_ms` is then its last change."""
+        return not (len(self.members) or len(self.offsets) or len(self.deleted_topics))
+
     def subscribes_to(self, topic: str) -> bool:
         """Whether any member subscribes to the topic."""
         return any(topic in member.topics for member in self.members.values())
@@ -142,7 +147,7 @@ class GroupsImage(msgspec.Struct, frozen=True):
         return self.partitions[crc32(group) % len(self.partitions)]
 
     def group(self, group: bytes) -> GroupState | None:
-        """The group, if it has members, offsets or deleted topics."""
+        """Return the group if it exists."""
         return self.partition_of(group).groups.get(group)
 
     def with_partitions(self, changed: Mapping[int, OffsetsPartition]) -> GroupsImage:

@@ -16,6 +16,8 @@ Kafka client with kafka and classic, one of which is null:
 generation = [number, phase, protocol type, protocol, leader]
 kafka      = [joined, [[topic ...], pattern]]
 classic    = [[[protocol, metadata] ...], assignment]
+
+At feature level 6, a group whose emptied_ms is not 0 can lack members, entries and deleted topics.
 """
 
 from __future__ import annotations
@@ -218,7 +220,8 @@ def _group(row: GroupRow) -> GroupState:
         for found in row.offsets
     }
     deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
-    if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not (members or offsets or deleted):
+    exists = members or offsets or deleted or row.emptied_ms
+    if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not exists:
         raise CorruptState("the metadata snapshot lists a member or an offset twice, or has an empty group")
     return GroupState(
         PersistentMap(members.items()) if members else NO_MEMBERS,

@@ -16,7 +16,6 @@ from flyq.kafka.config_names import BROKER, GROUP, TOPIC
 from flyq.kafka.tables import acls as a
 from flyq.kafka.tables import cluster as k
 from flyq.kafka.tables import configs as c
-from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables import users as u
 from flyq.kafka.tables.handshake import ApiVersionsRequest
@@ -120,10 +119,6 @@ async def test_topic_configs(raw: RawClient) -> None:
 
 
 async def test_broker_and_group_configs(raw: RawClient) -> None:
-    assert await alter(raw, GROUP, "g", ("consumer.session.timeout.ms", 0, "50000")) == 69
-    commit = o.OffsetCommitRequest("g", topics=[o.CommitTopic("t", [o.CommitPartition(0, 0)])])
-    while codes((await raw.call(commit)).topics[0].partitions)[0] in (14, 15, 16):
-        pass
     for kind, name, key, source in ((BROKER, "", "log.roll.ms", 3), (GROUP, "g", "consumer.session.timeout.ms", 8)):
         for dry, expected in ((True, {}), (False, {key: "50000"})):
             assert await alter(raw, kind, name, (key, 0, "50000"), dry=dry) == 0

@@ -17,7 +17,8 @@ from flyq.kafka.errors import Code
 from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
-from flyq.model.errors import GroupHasMembers, InvalidRequest
+from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidRequest
+from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 
@@ -242,3 +243,29 @@ async def test_handover_is_reported_on_both_ports(client: flyq.Client, raw: RawC
         for m in group.members
     ]
     assert counts == [[0, 0], [2, 1], [0, 1]]
+
+
+@pytest.mark.parametrize("how", ["classic", "KIP-848", "topic is deleted"])
+async def test_emptied_group_is_listed_described_and_deleted(client: flyq.Client, raw: RawClient, how: str) -> None:
+    if how == "classic":
+        await raw.call(g.LeaveGroupRequest("g", await stable_member(raw)), 1)
+    elif how == "KIP-848":
+        await raw.call(CONSUMER_JOIN)
+        await raw.call(g.ConsumerGroupHeartbeatRequest("g", "m", -1))
+    else:
+        assert await commit(raw, 5) == 0
+        await client.admin.delete_topics(["t"])
+    assert [group.group_state for group in (await raw.call(a.ListGroupsRequest())).groups] == ["Empty"]
+    assert (await raw.call(a.DescribeGroupsRequest(["g"]))).groups[0].group_state == "Empty"
+    assert (await client.admin.describe_groups(["g"]))[b"g"].state == "empty"
+    assert [(await raw.call(a.DeleteGroupsRequest(["g"]))).results[0].error_code for _ in range(2)] == [0, 69]
+
+
+async def test_group_is_configured_before_it_exists(client: flyq.Client, raw: RawClient) -> None:
+    await client.admin.alter_group("g", remove=["max.members"])
+    with pytest.raises(InvalidConfig):
+        await client.admin.alter_group("g", {"max.members": 0})
+    assert (await client.admin.describe_cluster()).feature_level < UNUSED_GROUPS_LEVEL
+    await client.admin.alter_group("g", {"heartbeat.interval.ms": 200})
+    assert (await client.admin.describe_groups(["g"]))[b"g"].configs == {"heartbeat.interval.ms": "200"}
+    assert (await raw.call(CONSUMER_JOIN)).heartbeat_interval_ms == 200

@@ -159,7 +159,7 @@ class Broker:
                 for command in expired(
                     partition, self.world.wall_ms(), retention_ms=RETENTION_MS, tombstone_ms=TOMBSTONE_MS
                 ):
-                    if command.entries or command.tombstones_below:
+                    if command.entries or command.groups or command.tombstones_below:
                         self.propose(command)
 
     def cut(self) -> bool:

@@ -16,7 +16,7 @@ from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
 from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot.snapshot import encode_image
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
+from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 from tests.sim.groups.broker import TOMBSTONE_MS
 
 if TYPE_CHECKING:
@@ -94,10 +94,12 @@ class Oracle:
         self, command: Command, outcome: Outcome, group_id: bytes, old: GroupState | None, new: GroupState | None
     ) -> None:
         old, now = old or GroupState(), new or GroupState()
-        require(
-            new is None or len(now.members) or len(now.offsets) or len(now.deleted_topics),
-            "O4: an empty group is still there",
-        )
+        if outcome.before.feature_level < UNUSED_GROUPS_LEVEL:
+            require(new is None or not new.is_unused, "O4: an unused group is kept below its feature level")
+        elif new is None:
+            require(isinstance(command, g.DeleteGroup | g.ExpireOffsets), "O4: a group was removed by", command)
+            require(not len(old.members), "O4: a group was removed with its members")
+            self.world.counts["unused group removed"] += old.is_unused
         owners: dict[Key, bytes] = {}
         for member in now.members.values():
             for key, since in member.assigned.items():

@@ -101,6 +101,13 @@ def test_replication_adapts(manifest, factor, before, after, expected):
     assert bool(plan.warnings) == (expected[0] != factor)
 
 
+def test_full_restore_includes_groups_that_are_only_configured(manifest):
+    manifest.metadata.groups = [ExportedGroup(b"planned", 0, {"max.members": "3"}, [])]
+    for topics, expected in ((None, manifest.metadata.groups), (list(manifest.partitions), [])):
+        plan = RestorePlan(manifest, ClusterMetadata("new", 1), RestoreOptions(topics=topics), "anonymous", 0)
+        assert plan.additions.groups == expected
+
+
 def test_plan_for_a_cluster_in_use(manifest):
     target = ClusterMetadata("new", 1, topics=[ExportedTopic("other", 1, 0, 1, 1, {})])
     manifest.metadata.configs["retention.ms"] = "5"

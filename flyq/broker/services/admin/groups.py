@@ -7,19 +7,22 @@ from collections.abc import Callable
 from itertools import islice
 from typing import cast
 
+from msgspec.structs import replace
+
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.groups import GroupDirectory, committed
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
 from flyq.groups.state import GroupStateCache, group_state, reported_target
-from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.commands import Command, SetFeatureLevel
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import ASSIGNOR
 from flyq.metadata.image.group_image import GroupState, MemberState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
+from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import Generation
 from flyq.model.messages.kafka_admin import AlterGroupConfigsRequest
@@ -100,7 +103,7 @@ class DescribeGroupsHandler:
 
 
 def _unknown(group_id: bytes) -> UnknownGroup:
-    return UnknownGroup(f"there is no group {group_text(group_id):.300}: it has neither members nor committed offsets")
+    return UnknownGroup(f"there is no group {group_text(group_id):.300}")
 
 
 def _members(image: MetadataImage, group: GroupState, protocol_data: bool) -> list[MemberInfo]:
@@ -203,27 +206,45 @@ class ResetOffsetsHandler:
 
 
 class AlterGroupHandler:
-    """A coroutine: one command."""
+    """Changes a group's configuration, and creates the group if necessary."""
 
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._context = context
         self._directory = directory
         self._proposer = Proposer(context)
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises `InvalidConfig`."""
+        """Raises `InvalidConfig`, `GroupFull`, and `UnknownGroup` while a broker is too old to create the group."""
         message = cast(AlterGroupRequest, request.message)
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         if ASSIGNOR in message.set_configs:
             ASSIGNORS.get(message.set_configs[ASSIGNOR])
-        partition = (await self._directory.groups()).partition_of(message.group)
-        command = SetGroup(
-            partition.leader_epoch,
-            message.group,
-            normalize_group_config(message.set_configs),
-            list(message.remove_configs),
-        )
+        if (await self._directory.groups()).group(message.group) is None:
+            await self._proposer.refresh(deadline)
+        partition, image = (await self._directory.groups()).partition_of(message.group), self._context.image()
+        values = normalize_group_config(message.set_configs)
+        command = SetGroup(partition.leader_epoch, message.group, values, list(message.remove_configs))
         dry_run = isinstance(message, AlterGroupConfigsRequest) and message.validate_only
-        await _do(self._proposer, command, asyncio.get_running_loop().time() + message.timeout_ms / 1000, dry_run)
+        if image.feature_level >= UNUSED_GROUPS_LEVEL:
+            await _do(self._proposer, replace(command, time_ms=self._context.wall_ms()), deadline, dry_run)
+        elif message.group in partition.groups:
+            await _do(self._proposer, command, deadline, dry_run)
+        elif values:
+            await self._create(replace(command, time_ms=self._context.wall_ms()), deadline, dry_run)
         return Reply(GroupResult(group=message.group))
+
+    async def _create(self, command: SetGroup, deadline: float, dry_run: bool) -> None:
+        """Raise the feature level, but only for a valid command."""
+        brokers = self._context.image().brokers
+        if older := sorted(number for number, broker in brokers.items() if broker.level < UNUSED_GROUPS_LEVEL):
+            raise UnknownGroup(
+                f"{_unknown(command.group).message}; start one of its consumers first, or upgrade these brokers: "
+                f"{', '.join(map(str, older))}"
+            )
+        self._proposer.try_out(command, after=SetFeatureLevel(UNUSED_GROUPS_LEVEL))
+        if not dry_run:
+            await self._proposer.raise_level(UNUSED_GROUPS_LEVEL, deadline)
+            await self._proposer.propose(command, deadline=deadline)
 
 
 async def _do(proposer: Proposer, command: Command, deadline: float, dry_run: bool) -> None:

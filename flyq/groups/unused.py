@@ -1,0 +1,25 @@
+"""Decides when to activate the feature level that keeps unused groups. Until then, brokers can be downgraded."""
+
+from __future__ import annotations
+
+from flyq.metadata.commands.commands import Command, DeleteTopic
+from flyq.metadata.commands.group_commands import DeleteOffsets, RemoveMember, ResetOffsets, SetClassicGroup
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import GroupsChanged
+from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
+
+
+def should_keep_unused_groups(image: MetadataImage, command: Command) -> bool:
+    """Whether `UNUSED_GROUPS_LEVEL` can be activated, and `command` might otherwise remove a group as a side effect."""
+    if image.groups is None or image.feature_level >= UNUSED_GROUPS_LEVEL:
+        return False
+    if any(broker.level < UNUSED_GROUPS_LEVEL for broker in image.brokers.values()):
+        return False
+    if isinstance(command, RemoveMember):  # the removal of the other members may be in flight
+        group = image.groups.group(command.group)
+        return group is not None and not (command.away or len(group.offsets) or len(group.deleted_topics))
+    if not isinstance(command, SetClassicGroup | DeleteOffsets | ResetOffsets | DeleteTopic):
+        return False
+    records, _ = handle(image, image.index + 1, command)
+    return any(group is None for record in records if isinstance(record, GroupsChanged) for _, group in record.groups)
