@@ -177,7 +177,11 @@ class Broker:
                 config.storage.secondary_index_bytes_per_second, config.storage.secondary_index_memory
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
-            replication=Limits(catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second),
+            replication=Limits(
+                # Above what request memory admits: clients must be paused, because a refusal drops or reorders writes.
+                queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
+                catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
+            ),
             certificates=partial(_certificates, self._peer_check, self._tls),
             encrypted=setup is not None and setup.tls is not None,
             reachable=not is_loopback(config.listen.host),

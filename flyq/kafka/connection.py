@@ -23,7 +23,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.framing import KafkaAssembler
 from flyq.kafka.handlers import sasl
 from flyq.kafka.session import Call, KafkaBroker, Session
-from flyq.kafka.wire import INT32, Reader
+from flyq.kafka.wire import INT16, INT32, Reader
 from flyq.model import limits
 from flyq.model.errors import (
     BrokerBusy,
@@ -37,10 +37,13 @@ from flyq.model.errors import (
     UnsupportedVersion,
 )
 from flyq.model.request import Peer
+from flyq.model.security import Session as Login
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.server import TURN_SECONDS, BaseServerConnection
+from flyq.net.throttle import ThrottlePolicy
 from flyq.protocol.assembler import RECEIVE_BUFFER, Frame
 from flyq.protocol.request import Stages
+from flyq.security.quotas import BYTES_IN, BYTES_OUT, REQUESTS
 
 _log = logging.getLogger("flyq.kafka")
 
@@ -48,7 +51,11 @@ _HEADER = struct.Struct(">4x4sh")
 """The correlation id and the length of the client id."""
 _COPY_BELOW = 16 * limits.KIB
 """Smaller pieces of a response are joined, which is cheaper than writing them separately."""
-_UNTHROTTLED = frozenset(key for key, api in APIS.items() if not api.throttled)
+_PRODUCE, _FETCH = 0, 1
+_RATES: dict[int, tuple[str, ...]] = {key: (REQUESTS,) for key, api in APIS.items() if api.throttled}
+_RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
+"""As in Kafka, a byte quota does not delay metadata requests and commits."""
+_POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses=False)
 _PIPELINED = frozenset(key for key, api in APIS.items() if api.pipelined)
 _HANDSHAKE = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 
@@ -79,12 +86,14 @@ class KafkaConnection(BaseServerConnection):
     """`tasks` collects running handlers, which outlive a connection that closes."""
 
     def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]]) -> None:
-        super().__init__(broker.registry, Peer(forward=False), KafkaAssembler, _UNTHROTTLED)
+        super().__init__(broker.registry, Peer(forward=False), KafkaAssembler, _POLICY)
         self._session = Session(broker, self.peer)
         self._counts = counts
         self._tasks = tasks
         self._exchanges: deque[_Exchange] = deque()
         self._admitted = ""  # the principal whose connection quota was checked
+        self._expired: Login | None = None
+        self._in_sequence = True  # no response has been left out
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -117,6 +126,23 @@ class KafkaConnection(BaseServerConnection):
             if stalled and sum(frame.cost for frame in self._waiting) > RECEIVE_BUFFER:
                 self._fail(BrokerBusy("large requests are queued behind a slow one, and request memory is exhausted"))
 
+    def _session_expired(self) -> None:
+        """As in Kafka, wait for the next request: clients reauthenticate only when they have something to send."""
+        self._expired = self.peer.session
+
+    def _is_unacknowledged(self, frame: Frame) -> bool:
+        version = frame.header.api_version
+        if frame.header.api_key != _PRODUCE or version < 3 or self._session.mechanism:
+            return False
+        reader = Reader(frame.payload, APIS[_PRODUCE].is_flexible(version))
+        try:
+            reader.take(max(reader.unpack(_HEADER)[1], 0))
+            reader.tags()
+            reader.string()  # the transactional id
+            return not reader.unpack(INT16)[0]
+        except FlyqError:
+            return False
+
     def _serve(self) -> None:
         waiting, exchanges = self._waiting, self._exchanges
         self._serving = True
@@ -125,7 +151,11 @@ class KafkaConnection(BaseServerConnection):
             key = waiting[0].header.api_key
             if exchanges and (key != exchanges[0].key or key not in _PIPELINED or self._session.mechanism):
                 break
-            if self._registry.meter is not None and not self._failed and self._throttle.holds(waiting[0]):
+            expired = self._expired is not None and self._expired is self.peer.session
+            if expired and not (key in _HANDSHAKE or self._session.mechanism or self._failed):
+                super()._session_expired()
+                break
+            if self._registry.meter is not None and self._is_held(waiting[0]):
                 break
             self._start(waiting.popleft())
             if waiting and self._loop.time() > turn_ends:
@@ -133,13 +163,13 @@ class KafkaConnection(BaseServerConnection):
                 break
         self._serving = False
         self._outbox.send()
-        if not self._failed:
-            self._read_or_not()
+        self._read_or_not()
 
     def _start(self, frame: Frame) -> None:
         exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived)
         self._exchanges.append(exchange)
         self._in_flight += 1
+        self._writes_in_flight += exchange.key == _PRODUCE
         try:
             result = self._dispatch(frame, exchange)
         except Exception as error:
@@ -158,7 +188,7 @@ class KafkaConnection(BaseServerConnection):
 
     def _dispatch(self, frame: Frame, exchange: _Exchange) -> Result:
         session, registry, version = self._session, self._registry, frame.header.api_version
-        if registry.is_closing:
+        if registry.is_closing and not self._is_unacknowledged(frame):
             raise BrokerShuttingDown
         if session.bare_tokens:
             return sasl.bare_token(session, frame.payload)
@@ -185,10 +215,8 @@ class KafkaConnection(BaseServerConnection):
         exchange.stages = registry.stages_of(api, exchange.arrived)
         call = exchange.call = Call(session, version, reader.flexible, exchange.stages)
         if registry.meter is not None:
-            try:
-                self._throttle.enter(frame.header)
-            except BrokerBusy as error:
-                call.refusal = error
+            call.rates = _RATES.get(api.key, ())
+            self._throttle.enter(frame.header)
         return api.serve(call, reader)
 
     def _admit(self) -> None:
@@ -212,7 +240,7 @@ class KafkaConnection(BaseServerConnection):
             ):
                 result = api.error_response(call, result) or result
         if isinstance(result, Exception) or self._session.closing:
-            self._failed = True
+            self._stop_receiving(trusted=False)
             self._drop_waiting()
         exchange.done, exchange.result = True, result
         if exchange.stages is not None:
@@ -227,22 +255,28 @@ class KafkaConnection(BaseServerConnection):
             exchange = exchanges.popleft()
             self._in_flight -= 1
             result, exchange.result = exchange.result, None
+            if exchange.key == _PRODUCE:
+                self._writes_in_flight -= 1
+                self._has_written = True
+                self._has_unacknowledged |= result is None
             if isinstance(result, list):
-                self._send(exchange.response_header, result)
-            elif isinstance(result, FlyqError):
-                self._fail(result)
+                if self._in_sequence and (self._failure is None or exchange.key == _PRODUCE):
+                    self._send(exchange.key, exchange.response_header, result)
             elif result is not None:
-                _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
-                self._fail(FlyqError())
+                if not isinstance(result, FlyqError):
+                    _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
+                    result = FlyqError()
+                self._in_sequence = False
+                self._fail(result)
             self._release(exchange.cost, None if exchange.call is None else exchange.call.settled)
 
-    def _send(self, header: bytes, body: list[Buffer]) -> None:
-        if self._transport is None or self._transport.is_closing():
+    def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
+        if self._transport is None or self._transport.is_closing() or self._lingering is not None:
             return
         size = len(header) + sum(map(len, body))
         small: list[Buffer] = [INT32.pack(size), header]
         if self._registry.meter is not None:
-            self._throttle.leave(header, body)
+            self._throttle.leave(key, header, body)
         if size < _COPY_BELOW:
             self._outbox.add(b"".join(small + body), self._serving)
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from collections.abc import Iterable, Sized
+from collections.abc import Container, Iterable, Sized
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -15,7 +15,7 @@ from flyq.broker.lifecycle import BrokerCore
 from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.errors import FlyqError, InvalidRequest
+from flyq.model.errors import InvalidRequest
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
@@ -123,7 +123,7 @@ class Session(msgspec.Struct):
 class Call:
     """One request in flight."""
 
-    __slots__ = ("broker", "flexible", "peer", "refusal", "session", "settled", "stages", "version")
+    __slots__ = ("broker", "flexible", "peer", "rates", "session", "settled", "stages", "version")
 
     def __init__(self, session: Session, version: int, flexible: bool, stages: StageTimer | None = None) -> None:
         self.session = session
@@ -132,15 +132,13 @@ class Call:
         self.version = version
         self.flexible = flexible
         self.stages = stages
-        self.refusal: FlyqError | None = None
-        """Set if the client has exceeded its rate quota for too long to delay this request."""
+        self.rates: Container[str] = ()
+        """The rate quotas that determine the throttle time of this API."""
         self.settled: asyncio.Future[object] | None = None
         """See `Reply.settled`."""
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult:
         """Call a service with a message that is known to be within the limits of its type."""
-        if self.refusal is not None:
-            raise self.refusal
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 
     async def run(self, message: Message, response: type[R]) -> R:
@@ -159,7 +157,7 @@ class Call:
         meter = self.broker.registry.meter
         if meter is None:
             return 0
-        wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)))
+        wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)), self.rates)
         return min(math.ceil(wait * 1000), 2**31 - 1)
 
     def nodes(self) -> dict[int, Node]:

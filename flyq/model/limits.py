@@ -42,10 +42,12 @@ HANDSHAKE_TIMEOUT_MS = 10_000
 """Deadline for a TLS handshake."""
 GOODBYE_TIMEOUT_MS = 3_000
 """How long a stopping broker waits for a client to read its last response and close TLS."""
+LINGER_TIMEOUT_MS = 1_000
+"""How long a closing connection of a producer is still read, so that its last writes and responses arrive."""
 FRAME_TIMEOUT_MS = 60_000
 """A frame that has begun must be complete by then."""
 MEMORY_TIMEOUT_MS = 25_000
-"""Longest wait for request memory; shorter than the 30 s after which a client considers the broker dead."""
+"""Longest wait for request memory; shorter than the 30 s after which a client resends. Writes with acks=0 wait on."""
 STALL_TIMEOUT_MS = 10_000
 """Longest pause within a frame. Responses may stay unread six times as long. Both hold shared memory."""
 CROWDED_STALL_MS = 1_000

@@ -43,6 +43,8 @@ _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECAS
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
 """A connection on which nothing came for that long is asked, and closed when it is silent for as long again."""
+_LAST_HEARTBEAT = 1
+"""The correlation id of the heartbeat before closing. Others have 0."""
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]
@@ -75,6 +77,8 @@ class ClientConnection(FrameConnection):
         self._pulse: asyncio.TimerHandle | None = None
         self._received_before_heartbeat: float | None = None
         self._lost: FlyqError | None = None
+        self._sent_unacknowledged = False
+        self._confirmed: asyncio.Future[None] = loop.create_future()
         self.throttled_until = 0.0
         """The broker wants no further requests before (the loop's clock): a quota is used up."""
         self.on_refusal: Callable[[FlyqError], None] | None = None
@@ -145,6 +149,7 @@ class ClientConnection(FrameConnection):
         if expect_reply:
             self._calls[correlation_id] = (api, future)
         else:
+            self._sent_unacknowledged = True
             future.set_result((message, memoryview(b"")))
         self.send_frame(Kind.REQUEST, api.key, api.max_version, correlation_id, encode_message(message), payload)
         return future
@@ -191,7 +196,11 @@ class ClientConnection(FrameConnection):
         return None if tls is None else tls.getpeercert(binary_form=True)
 
     async def aclose(self) -> None:
+        """Close once the broker has read all requests without a response: a reset would discard the rest."""
         self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by the client")
+        if self._sent_unacknowledged and not self.is_closing:
+            self.send_frame(Kind.HEARTBEAT, 0, 0, _LAST_HEARTBEAT, b"")
+            await asyncio.wait((self._confirmed, self.closed), return_when=asyncio.FIRST_COMPLETED)
         self.close()
         await self.closed
 
@@ -212,6 +221,8 @@ class ClientConnection(FrameConnection):
     def _answer(self, frame: Frame) -> None:
         header = frame.header
         if header.kind == Kind.HEARTBEAT:
+            if header.correlation_id == _LAST_HEARTBEAT and not self._confirmed.done():
+                self._confirmed.set_result(None)
             return
         call = self._calls.pop(header.correlation_id, None)
         if call is None:

@@ -9,7 +9,7 @@ from flyq.model.errors import BrokerBusy, FlyqError, RequestTimedOut
 class Deadlines:
     """What a peer is doing, and since when; the connection keeps the fields up to date. None = it is not doing that."""
 
-    __slots__ = ("ends_at", "frame_began", "greeted", "made", "paused_at", "waits_since")
+    __slots__ = ("ends_at", "failed_at", "frame_began", "greeted", "made", "paused_at", "waits_since")
 
     def __init__(self, now: float) -> None:
         self.made = now
@@ -22,6 +22,8 @@ class Deadlines:
         """It takes none of its answers."""
         self.ends_at: float | None = None
         """It was told why it is closed."""
+        self.failed_at: float | None = None
+        """It will be closed when its writes in flight have finished."""
 
     def granted(self, now: float) -> float:
         """The frame that waited for memory has it; for how long it waited."""
@@ -32,17 +34,21 @@ class Deadlines:
         """It takes nothing any more: not worth another word."""
         if self.ends_at is not None:
             return now - self.ends_at > limits.STALL_TIMEOUT_MS / 1000
-        return self.paused_at is not None and now - self.paused_at > 6 * limits.STALL_TIMEOUT_MS / 1000
+        since = self.paused_at if self.failed_at is None else self.failed_at
+        return since is not None and now - since > 6 * limits.STALL_TIMEOUT_MS / 1000
 
-    def broken(self, now: float, last_received: float, is_read: bool, patience: float) -> FlyqError | None:
+    def broken(
+        self, now: float, last_received: float, is_read: bool, patience: float, unacknowledged: bool = False
+    ) -> FlyqError | None:
         """What to tell a peer before it is closed, or None. A frame may pause for `patience` while its socket is
-        read; while it waits for memory the broker is the slow one, but not for ever."""
+        read; while it waits for memory the broker is the slow one, but not for ever, unless the peer sends
+        `unacknowledged` writes, which closing would lose."""
         if self.ends_at is not None or self.paused_at is not None:
             return None
         if not self.greeted and now - self.made > limits.HELLO_TIMEOUT_MS / 1000:
             return RequestTimedOut("timed out waiting for the first frame")
         if self.waits_since is not None:
-            if now - self.waits_since > limits.MEMORY_TIMEOUT_MS / 1000:
+            if not unacknowledged and now - self.waits_since > limits.MEMORY_TIMEOUT_MS / 1000:
                 return BrokerBusy("timed out waiting for memory for a request of this size; retry with backoff")
         elif self.frame_began is not None and is_read:
             if now - last_received > patience:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 from flyq.model import limits
-from flyq.model.errors import AuthenticationFailed, FlyqError, NotAuthorized
+from flyq.model.errors import AuthenticationFailed, BrokerShuttingDown, FlyqError, NotAuthorized
 from flyq.model.security import Session
 from flyq.net.throttle import ClientQuota, Meter
 from flyq.protocol.assembler import FrameAssembler
@@ -60,6 +61,10 @@ class SessionPolicy(Protocol):
         """Why; empty = it is not."""
         ...
 
+    def is_due(self, session: Session) -> bool:
+        """Whether the session has expired although its password is still valid."""
+        ...
+
 
 class AnonymousSessionPolicy:
     """Of a broker that asks nobody."""
@@ -69,6 +74,9 @@ class AnonymousSessionPolicy:
 
     def over(self, session: Session) -> str:
         return ""
+
+    def is_due(self, session: Session) -> bool:
+        return False
 
 
 class NamedApi(Protocol):
@@ -109,6 +117,7 @@ class ConnectionRegistry:
         self._unmeasured: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._closing = False
+        self._http_writes: set[asyncio.Future[None]] = set()
         self._crowded_since: float | None = None
 
     def answer_allowance(self) -> int:
@@ -138,12 +147,17 @@ class ConnectionRegistry:
         """Why a peer may not stay that has been here for `age` seconds, or None."""
         if peer.session is not None:
             why = self._gate.over(peer.session)
-            return AuthenticationFailed(f"{why}: log in again") if why else None
+            revoked = why and not self._gate.is_due(peer.session)
+            return AuthenticationFailed(f"{why}: log in again") if revoked else None
         if age > limits.HELLO_TIMEOUT_MS / 1000 and self._gate.asks():
             return NotAuthorized(
                 "authentication required: pass --config client.toml, or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD"
             )
         return None
+
+    def must_reauthenticate(self, peer: Peer) -> bool:
+        """Whether the peer's session has expired although its password is still valid. `ended` does not report that."""
+        return peer.session is not None and self._gate.is_due(peer.session)
 
     def stages_of(self, api: NamedApi, received: float) -> Stages | None:
         """What measures the stages of a request that begins now; None = not this one's. `received` is the stopwatch's
@@ -178,6 +192,19 @@ class ConnectionRegistry:
     def remove(self, connection: TrackedConnection) -> None:
         self.connections.discard(connection)
 
+    @contextmanager
+    def http_write(self) -> Iterator[None]:
+        """Make `close` wait for a write that arrived over HTTP. Raises `BrokerShuttingDown` once it has begun."""
+        if self._closing:
+            raise BrokerShuttingDown("the broker is stopping; nothing was written")
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._http_writes.add(done)
+        try:
+            yield
+        finally:
+            self._http_writes.remove(done)
+            done.set_result(None)
+
     async def close(self, timeout: float = 5.0) -> None:
         """Refuse new requests, let those under way finish within `timeout` seconds, close all."""
         self._closing = True
@@ -186,8 +213,8 @@ class ConnectionRegistry:
         connections = list(self.connections)
         for connection in connections:
             connection.shut_down()
-        if connections:
-            await asyncio.wait([connection.closed for connection in connections], timeout=timeout)
+        if pending := [*self._http_writes, *(connection.closed for connection in connections)]:
+            await asyncio.wait(pending, timeout=timeout)
         for connection in connections:
             connection.abort()
 

@@ -2,34 +2,48 @@
 
 Reading pauses while too many requests are in flight, the client is not reading responses, or request memory is
 unavailable. A large frame that has already reserved memory is read to its end.
+
+Closing must not change what is stored. Writes in flight get their responses first, or the client would resend them.
+Writes with acks=0 are never resent, so they are still appended while a trusted client's connection closes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import select
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, TypeAlias
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
 from flyq.model import limits
-from flyq.model.errors import BrokerShuttingDown, FlyqError, MalformedFrame, QuotaExceeded
+from flyq.model.errors import (
+    AuthenticationFailed,
+    BrokerBusy,
+    BrokerShuttingDown,
+    ConnectionLost,
+    FlyqError,
+    MalformedFrame,
+    QuotaExceeded,
+)
 from flyq.model.limits import KIB
-from flyq.model.messages.core import Message
+from flyq.model.messages.core import Message, ProduceRequest
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.throttle import ConnectionThrottle
-from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, GROUP_HEARTBEAT, Api, find_api
+from flyq.net.throttle import ConnectionThrottle, ThrottlePolicy
+from flyq.protocol.apis import API_VERSIONS, APIS, AUTHENTICATE, GROUP_HEARTBEAT, PRODUCE, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.budget import RECEIVE_BUFFER
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_message
 from flyq.protocol.frame import FrameHeader, Kind, pack_frame
 from flyq.protocol.request import Peer, Reply, Request, Stages
+from flyq.security.quotas import RATES
 
 _log = logging.getLogger("flyq.net")
 
@@ -37,6 +51,10 @@ TURN_SECONDS = 0.005
 """A connection that has piled up requests is served that long, then the others have their turn."""
 
 _UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
+_POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() if api.key not in _UNTHROTTLED}, True)
+_KEEPALIVE_SECONDS = 20.0
+"""Clients close a connection after as little as 22.5 s of silence."""
+_POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
 _Answer: TypeAlias = "Reply | Exception | None"
 
@@ -72,10 +90,10 @@ class Outbox:
 
 
 class BaseServerConnection(FrameConnection):
-    """Flow control, memory accounting and timeouts for any protocol. API keys in `unthrottled` are never delayed."""
+    """Flow control, memory accounting and timeouts for any protocol."""
 
     def __init__(
-        self, registry: ConnectionRegistry, peer: Peer, assembler: type[FrameAssembler], unthrottled: Container[int]
+        self, registry: ConnectionRegistry, peer: Peer, assembler: type[FrameAssembler], policy: ThrottlePolicy
     ) -> None:
         loop = asyncio.get_running_loop()
         super().__init__(assembler(shared_receive_buffer(loop), registry.budget))
@@ -92,9 +110,17 @@ class BaseServerConnection(FrameConnection):
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0
         self._serving = False
-        self._failed = False
+        self._failed = False  # the connection is closing
+        self._failure: FlyqError | None = None  # why; only writes get responses from then on
+        self._draining = False  # closing, but writes with acks=0 are still read and appended
+        self._lingering: asyncio.TimerHandle | None = None  # nothing more can be sent
+        self._eof = False
+        self._produce = policy.produce
+        self._writes_in_flight = 0
+        self._has_written = False
+        self._has_unacknowledged = False
         self._outbox = Outbox(loop, self._write)
-        self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve, unthrottled)
+        self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve, policy)
 
     # -- bytes in -----------------------------------------------------------------------------------------
 
@@ -103,7 +129,7 @@ class BaseServerConnection(FrameConnection):
         self._registry.add(self)
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._failed:
+        if self._failed and not self._draining:
             return
         self.last_received = self._loop.time()
         try:
@@ -116,6 +142,8 @@ class BaseServerConnection(FrameConnection):
             self._arrived = stopwatch()
             deadlines.greeted = True
             self._waiting.extend(frames)
+            if self._draining:
+                self._drop_waiting(keep_unacknowledged=True)
         if self._assembler.is_idle:
             deadlines.frame_began = None
         elif deadlines.frame_began is None or frames:
@@ -140,6 +168,7 @@ class BaseServerConnection(FrameConnection):
 
     def eof_received(self) -> bool:
         """The peer sends no more; it may still read its answers."""
+        self._eof = True
         if not self._in_flight and not self._waiting:
             return False
         self._failed = True  # closes when the last answer is out
@@ -157,13 +186,18 @@ class BaseServerConnection(FrameConnection):
     def _read_or_not(self) -> None:
         """Read the socket exactly while there is room for what it brings."""
         assembler = self._assembler
-        if assembler.wanted or self._early:
+        if self._eof or (self._failed and not self._draining and self._lingering is None):
+            return
+        if self._failed and not self._draining:
+            want = True  # to discard it
+        elif assembler.wanted or self._early:
             want = False
         elif assembler.is_direct:
             want = True  # brings the rest of one frame, which has its memory: it must not keep that for long
         else:
             want = not (self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS)
-            want = want and not self._throttle.rests
+            if self._throttle.rests:  # a frame that has reserved scarce memory is completed, so that it is released
+                want = want and assembler.reserved > 0 and self._registry.budget.is_crowded
             if want and self._registry.budget.is_over and not assembler.reserved:
                 want = False
                 if not self._waits_for_ebb:
@@ -174,6 +208,8 @@ class BaseServerConnection(FrameConnection):
         self._reading = want
         if want:
             self.last_received = self._loop.time()
+            if self._deadlines.frame_began is not None:  # the pause does not count against the client
+                self._deadlines.frame_began = self.last_received
             self._transport.resume_reading()
         else:
             self._transport.pause_reading()
@@ -181,8 +217,7 @@ class BaseServerConnection(FrameConnection):
     def _ebb(self) -> None:
         """The broker's memory is no longer over its budget."""
         self._waits_for_ebb = False
-        if not self._failed:
-            self._read_or_not()
+        self._read_or_not()
 
     # -- requests -----------------------------------------------------------------------------------------
 
@@ -190,8 +225,39 @@ class BaseServerConnection(FrameConnection):
     def _serve(self) -> None:
         """Start the frames in `_waiting`, counting them in `_in_flight`."""
 
+    @abstractmethod
+    def _start(self, frame: Frame) -> None:
+        """Start one request."""
+
+    @abstractmethod
+    def _is_unacknowledged(self, frame: Frame) -> bool:
+        """Return whether a frame is a write with acks=0."""
+
     def _report(self, error: FlyqError) -> None:
         """Tell the client why the connection is closing, if the protocol can."""
+
+    def _is_held(self, frame: Frame) -> bool:
+        """Return whether a quota keeps the next frame from starting. Call it only while there are quotas."""
+        if self._failed:
+            return False
+        if (
+            frame.header.api_key == self._produce
+            and self._throttle.is_backlogged(self._loop.time())
+            and self._client_has_closed()
+            and not self._is_unacknowledged(frame)
+        ):
+            self._fail(ConnectionLost("the client abandoned a throttled write, which it may resend"), trusted=True)
+            return True
+        return self._throttle.holds(frame, self._is_unacknowledged)
+
+    def _client_has_closed(self) -> bool:
+        """Return whether the socket has an end of stream behind its unread data. Only Linux reports that."""
+        sock = None if self._transport is None else self._transport.get_extra_info("socket")
+        if not _POLLRDHUP or sock is None or sock.fileno() < 0:
+            return False
+        poller = select.poll()
+        poller.register(sock.fileno(), _POLLRDHUP)
+        return bool(poller.poll(0))
 
     def _release(self, cost: int, settled: asyncio.Future[Any] | None) -> None:
         """Return the memory of a finished request, and continue with the next one."""
@@ -200,15 +266,15 @@ class BaseServerConnection(FrameConnection):
             budget.give(cost)
         else:
             settled.add_done_callback(lambda _: budget.give(cost))  # answered, but its bytes are still in use
-        if self._failed and not self._in_flight and not self._waiting:
-            self.close()
-        elif not self._serving and (self._waiting or not (self._reading or self._failed)):
+        if self._failed:
+            self._close_when_done()
+        if not self._serving and (self._waiting or not self._reading):
             # not from inside a handler's own stack: answers that come one after the other would nest. In a shutdown
             # what waits is started too: it gets its answer, if only a refusal (B4)
             self._loop.call_soon(self._serve)
 
     def _write(self, data: bytes) -> None:
-        if self._transport is not None and not self.is_closed:
+        if self._transport is not None and not self.is_closed and self._lingering is None:
             self._transport.write(data)
             if self._writing_paused:
                 self._count_unsent()
@@ -219,25 +285,55 @@ class BaseServerConnection(FrameConnection):
         if self._registry.is_closing:
             self._loop.call_later(limits.GOODBYE_TIMEOUT_MS / 1000, self.abort)
 
-    def _fail(self, error: FlyqError) -> None:
-        """The peer broke the protocol: say so, then close."""
-        _log.info("connection from %s closed: %s", self.peer.remote, error.message)
-        self._failed = True
-        self._deadlines.ends_at = self._loop.time()
-        self._outbox.send()
-        self._report(error)
-        self._leave()
-        self._assembler.close()
-        self._drop_waiting()
-        self.close()
+    def _fail(self, error: FlyqError, *, trusted: bool = False) -> None:
+        """Respond to the writes in flight, report `error` and close. `trusted`: the client may still write."""
+        if self._failure is None:
+            _log.info("connection from %s closed: %s", self.peer.remote, error.message)
+            self._failure, self._deadlines.failed_at = error, self._loop.time()
+        self._stop_receiving(trusted)
+        self._drop_waiting(keep_unacknowledged=trusted)
+        self._close_when_done()
 
     def shut_down(self) -> None:
         """Close when what is under way is answered; a peer that does not take its answers is not waited for."""
-        self._failed = True
+        if not self._failed:
+            self._stop_receiving(self._registry.is_closing)
         if self._writing_paused:
             self._drop_waiting()
-        if not self._in_flight and not self._waiting:
+        self._close_when_done()
+
+    def _stop_receiving(self, trusted: bool) -> None:
+        self._failed = True
+        self._throttle.close()
+        self._draining = trusted and (self._has_unacknowledged or any(map(self._is_unacknowledged, self._waiting)))
+        if not self._draining:
+            self._leave()
+            self._assembler.close()
+        self._loop.call_soon(self._serve)
+
+    def _close_when_done(self) -> None:
+        transport, failure = self._transport, self._failure
+        if transport is None or transport.is_closing():
+            return
+        if self._waiting or (self._in_flight if failure is None else self._writes_in_flight):
+            return
+        if self._lingering is not None:
+            if self._eof:
+                self.close()
+            return
+        self._outbox.send()
+        self._deadlines.ends_at = self._loop.time()
+        if failure is not None and not self._draining:  # the report makes a client discard its unsent writes
+            self._report(failure)
+        if self._eof or not (self._draining or (self._has_written and self._paced is None)):
             self.close()
+            return
+        # Closing a socket with unread data resets it, and the client may then miss the last responses.
+        self._lingering = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self.close)
+        if self._paced is None:
+            with suppress(OSError):
+                transport.write_eof()
+        self._read_or_not()
 
     # -- slow peers ---------------------------------------------------------------------------------------
 
@@ -270,20 +366,31 @@ class BaseServerConnection(FrameConnection):
             self.abort()
             return
         patience = self._registry.patience(now, self._assembler.reserved > RECEIVE_BUFFER)
-        error = deadlines.broken(now, self.last_received, self._reading, patience)
-        if deadlines.ends_at is None:
-            error = error or self._registry.ended(self.peer, now - deadlines.made)
-        if error is not None:
+        if self._failure is not None:
+            return
+        error = deadlines.broken(now, self.last_received, self._reading, patience, self._has_unacknowledged)
+        if error := error or self._registry.ended(self.peer, now - deadlines.made):
             self._fail(error)
+        elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
+            self._session_expired()  # during a backlog, the reauthentication may be waiting in it
+
+    def _session_expired(self) -> None:
+        self._fail(AuthenticationFailed("the session has expired: log in again"), trusted=True)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._registry.unsent -= self._unsent
         self._unsent = 0
         self._leave()
         self._early = memoryview(b"")
+        if self._lingering is not None:
+            self._lingering.cancel()
+        self._failed, self._draining = True, False
         self._throttle.close()
-        self._drop_waiting()
         super().connection_lost(exc)
+        self._drop_waiting(keep_unacknowledged=not self._registry.is_closing)
+        while self._waiting:
+            self._start(self._waiting.popleft())
+        self._throttle.close()
         self._registry.remove(self)
 
     def _leave(self) -> None:
@@ -292,16 +399,43 @@ class BaseServerConnection(FrameConnection):
             self._leave_line()
             self._leave_line = None
 
-    def _drop_waiting(self) -> None:
-        while self._waiting:
-            self._registry.budget.give(self._waiting.popleft().cost)
+    def _drop_waiting(self, *, keep_unacknowledged: bool = False) -> None:
+        for _ in range(len(self._waiting)):
+            frame = self._waiting.popleft()
+            if keep_unacknowledged and self._is_unacknowledged(frame):
+                self._waiting.append(frame)
+            else:
+                self._registry.budget.give(frame.cost)
 
 
 class ServerConnection(BaseServerConnection):
     """A connection that speaks the native protocol."""
 
     def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
-        super().__init__(registry, peer, FrameAssembler, _UNTHROTTLED)
+        super().__init__(registry, peer, FrameAssembler, _POLICY)
+        self._last_sent = self._loop.time()
+
+    def check_deadlines(self, now: float) -> None:
+        """Also send a heartbeat while the client's own cannot be read behind its writes."""
+        super().check_deadlines(now)
+        behind = (self._has_unacknowledged or self._waiting) and (
+            not self._reading or self._throttle.is_backlogged(now)
+        )
+        # Sending to a closed socket resets the connection, which discards the unread writes.
+        if behind and now - self._last_sent >= _KEEPALIVE_SECONDS and not self._client_has_closed():
+            self._write(pack_frame(Kind.HEARTBEAT, 0, 0, 0, b""))
+
+    def _write(self, data: bytes) -> None:
+        self._last_sent = self._loop.time()
+        super()._write(data)
+
+    def _is_unacknowledged(self, frame: Frame) -> bool:
+        if frame.header.kind != Kind.REQUEST or frame.header.api_key != PRODUCE.key:
+            return False
+        try:
+            return decode_message(ProduceRequest, frame.metadata).acks == 0
+        except FlyqError:
+            return False
 
     def _serve(self) -> None:
         """Start waiting frames in order, as far as bounds allow."""
@@ -309,7 +443,7 @@ class ServerConnection(BaseServerConnection):
         self._serving = True
         turn_ends = self._loop.time() + TURN_SECONDS
         while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
-            if self._registry.meter is not None and not self._failed and self._throttle.holds(waiting[0]):
+            if self._registry.meter is not None and self._is_held(waiting[0]):
                 break
             frame = waiting.popleft()
             kind = frame.header.kind
@@ -317,7 +451,8 @@ class ServerConnection(BaseServerConnection):
                 self._start(frame)
             elif kind == Kind.HEARTBEAT:
                 self._registry.budget.give(frame.cost)
-                self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), self._serving)
+                if not (self._has_unacknowledged and self._client_has_closed()):
+                    self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), True)
             else:
                 self._registry.budget.give(frame.cost)
                 self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
@@ -327,8 +462,7 @@ class ServerConnection(BaseServerConnection):
                 break
         self._serving = False
         self._outbox.send()
-        if not self._failed:
-            self._read_or_not()
+        self._read_or_not()
 
     def _start(self, frame: Frame) -> None:
         header, arrived = frame.header, self._arrived
@@ -337,8 +471,11 @@ class ServerConnection(BaseServerConnection):
         stages: Stages | None = None
         try:
             api = find_api(header.api_key, header.api_version)
+            self._writes_in_flight += api is PRODUCE
             message = decode_message(api.request, frame.metadata)
-            if self._registry.is_closing:
+            unacknowledged = type(message) is ProduceRequest and message.acks == 0
+            self._has_unacknowledged |= unacknowledged
+            if self._registry.is_closing and not unacknowledged:
                 raise BrokerShuttingDown
             if self._registry.meter is not None:
                 self._throttle.enter(header)
@@ -351,6 +488,8 @@ class ServerConnection(BaseServerConnection):
             self._finish(api, frame, arrived, stages, error)
             if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
                 self.shut_down()  # each guess costs a connection
+            elif self._throttle.refused_writes > limits.MAX_PIPELINED_REQUESTS:
+                self._fail(BrokerBusy("the client keeps writing although its quota is exceeded"), trusted=True)
             return
         if result is None or type(result) is Reply:
             self._finish(api, frame, arrived, stages, result)
@@ -375,12 +514,17 @@ class ServerConnection(BaseServerConnection):
             code = self._send_error(header, result)
         if api is not None:
             self._registry.observe(api, stopwatch() - arrived, code, stages)
+        if api is PRODUCE:
+            self._writes_in_flight -= 1
+            self._has_written = True
         self._in_flight -= 1
         self._release(cost, settled)
 
     def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
-        metadata = encode_message(message)
-        if self._registry.meter is not None and (wait_ms := self._throttle.leave(metadata, payload)):
+        if self._lingering is not None or (self._failure is not None and header.api_key != PRODUCE.key):
+            return
+        metadata, key = encode_message(message), header.api_key if kind == Kind.RESPONSE else None
+        if self._registry.meter is not None and (wait_ms := self._throttle.leave(key, metadata, payload)):
             metadata = encode_message(message, wait_ms)
         if payload:
             self._outbox.send()

@@ -1,15 +1,15 @@
-"""Delay the requests of a connection that exceeds its quota, and report the throttle time to the client.
+"""Delay a connection that exceeds a rate quota.
 
-A request is held for at most `HELD_SECONDS`, and a large one only while memory is plentiful. After that it is rejected
-and reading pauses. Logins and group heartbeats are exempt, so clients keep their sessions and partitions.
+As in Kafka, a request is charged when it starts, and its connection is then muted for the throttle time. Other
+connections of the same user do not extend that time, so none starves, and a client that waits is not held.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Container, Iterable, Sequence
-from typing import Protocol
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
@@ -17,17 +17,21 @@ from flyq.protocol.assembler import Frame
 from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.protocol.frame import FRAME_SIZE, FrameHeader, Kind
 from flyq.protocol.request import Peer
+from flyq.security.quotas import RATES
 
 HELD_SECONDS = 10.0
-"""Clients ask after 15 s without a word whether the broker is there."""
-_LOOK_SECONDS = 1.0
+"""Well below the 30 s after which clients abandon a request."""
+BACKLOG_SECONDS = 2.0
+"""A request that follows a delayed or refused one within this time was probably sent before the client knew."""
+_POLL_SECONDS = 1.0
+"""How soon a muted connection notices a raised quota or a shortage of memory."""
 
 
 class ClientQuota(Protocol):
     """Whose quotas count; `flyq.security.quotas.ClientQuota` is the real one. Times are the loop's."""
 
-    def wait(self, now: float, sending: int = 0) -> float:
-        """Seconds until it may ask for more, counting `sending` response bytes that are not charged yet."""
+    def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
+        """Seconds until it is within `rates`, counting `sending` response bytes that are not charged yet."""
         ...
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
@@ -51,31 +55,58 @@ class Meter(Protocol):
         ...
 
 
-class ConnectionThrottle:
-    """Of one connection. Call `holds`, `enter` and `leave` only while there are quotas."""
+class ThrottlePolicy(NamedTuple):
+    """How a protocol applies rate quotas.
 
-    __slots__ = ("_budget", "_exempt", "_find", "_found", "_go_on", "_loop", "_peer", "_since", "_timer", "rests")
+    Attributes:
+        produce: The API key of writes.
+        rates: By API key, the rates whose excess mutes the connection. A request without any is never held.
+        refuses: The connection is read while muted, because exempt requests share it. A request that has a response
+            is refused after `HELD_SECONDS`, before its client gives up and resends it. Otherwise reading stops and
+            nothing is refused.
+    """
+
+    produce: int
+    rates: Mapping[int, Sequence[str]]
+    refuses: bool
+
+
+class ConnectionThrottle:
+    """The quota state of one connection. Call `holds`, `enter` and `leave` only while there are quotas.
+
+    Attributes:
+        rests: The socket must not be read now.
+        refused_writes: Writes refused since the last accepted one.
+    """
+
+    __slots__ = (
+        "_budget", "_find", "_found", "_held_at", "_held_since", "_loop", "_muted_until", "_peer", "_policy", "_refuse",
+        "_refuses_writes_until", "_rests_until", "_resume", "_seen", "_timer", "refused_writes", "rests",
+    )  # fmt: skip
 
     def __init__(
         self,
         find: Callable[[Peer], ClientQuota],
         peer: Peer,
         budget: ByteBudget,
-        go_on: Callable[[], None],
-        exempt: Container[int],
+        resume: Callable[[], None],
+        policy: ThrottlePolicy,
     ) -> None:
-        """`find`: see `Meter.payer`. `go_on` is called when requests that were held are worth another look."""
+        """`find`: see `Meter.payer`. `resume` is called when held requests may be able to start."""
         self._find = find
-        self._exempt = exempt
+        self._policy = policy
         self._found: ClientQuota | None = None
         self._peer = peer
         self._budget = budget
-        self._go_on = go_on
+        self._resume = resume
         self._loop = asyncio.get_running_loop()
-        self._since: float | None = None
+        self._seen: set[int] = set()
+        self._muted_until = self._rests_until = self._refuses_writes_until = -math.inf
+        self._held_since = self._held_at = -math.inf
+        self._refuse = False
         self._timer: asyncio.TimerHandle | None = None
         self.rests = False
-        """The socket is not to be read now."""
+        self.refused_writes = 0
 
     @property
     def _payer(self) -> ClientQuota:
@@ -83,49 +114,107 @@ class ConnectionThrottle:
             self._found = self._find(self._peer)
         return self._found
 
-    def holds(self, frame: Frame) -> bool:
-        """Must it wait, and with it all behind it?"""
-        if self.rests or frame.header.kind != Kind.REQUEST or frame.header.api_key in self._exempt:
+    def is_backlogged(self, now: float) -> bool:
+        """Whether the next request may have waited for the quota."""
+        return self._timer is not None or now - self._held_at < BACKLOG_SECONDS
+
+    def holds(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
+        """Return whether the next frame must wait. If not, pass a request to `enter`."""
+        key, policy, now = frame.header.api_key, self._policy, self._loop.time()
+        rates, self._refuse = policy.rates.get(key), False
+        if frame.header.kind != Kind.REQUEST or not rates:
             return False
-        if self._timer is not None:
-            return True
-        now = self._loop.time()
-        debt = self._payer.wait(now)
-        if debt <= 0:
-            self._since = None
+        if key not in self._seen:  # otherwise reconnecting would escape the quota
+            self._seen.add(key)
+            debt = self._payer.wait(now, 0, rates)
+            self._mute(now, debt if policy.refuses else min(debt, HELD_SECONDS))
+        delay = self._delay(now)
+        behind_refusal = key == policy.produce and now < self._refuses_writes_until
+        if delay <= 0 and not behind_refusal:
             return False
-        if self._since is None:
-            self._since = now
-        left = self._since + HELD_SECONDS - now
-        if left <= 0 or (frame.cost > RECEIVE_BUFFER and self._budget.used > self._budget.limit // 4):
-            return False  # `enter` refuses it
-        self._timer = self._loop.call_later(min(debt, left, _LOOK_SECONDS), self._look)
+        refusable = policy.refuses and not is_unacknowledged(frame)
+        if not self.is_backlogged(now):
+            self._held_since = now
+        self._held_at = now
+        budget = self._budget
+        # A throttled client must not occupy the memory that others need.
+        crowded = budget.is_crowded or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
+        left = self._held_since + HELD_SECONDS - now if refusable else math.inf
+        if refusable and (crowded or behind_refusal or left <= 0):
+            self._refuse = True
+            return False
+        if crowded:
+            self._rest(now, math.inf)
+        if crowded or delay <= 0:
+            return False
+        if now < self._refuses_writes_until:
+            self._refuses_writes_until = now + delay + BACKLOG_SECONDS
+        self._wake_in(min(delay, left))
         return True
 
     def enter(self, header: FrameHeader) -> None:
-        """A request begins. Raises `BrokerBusy` for one that could not be held any longer."""
+        """Charge a request that starts. Raises `BrokerBusy` if it could not be held any longer."""
         now = self._loop.time()
-        if header.api_key not in self._exempt and (debt := self._payer.wait(now)) > 0:
-            if not self.rests:
-                self.close()
-                self.rests = True
-                self._timer = self._loop.call_later(min(debt, HELD_SECONDS), self._look)
-            raise BrokerBusy(f"quota exceeded; retry in {debt:.1f} s")
+        is_write = header.api_key == self._policy.produce
+        if self._refuse:
+            self._refuse = False
+            if is_write:  # the writes pipelined behind it are read and refused too, or they would overtake its retry
+                self.refused_writes += 1
+                self._refuses_writes_until = now + BACKLOG_SECONDS
+                self.rests = False
+            elif now >= self._refuses_writes_until:
+                self._rest(now, HELD_SECONDS)
+            raise BrokerBusy(f"quota exceeded; retry in {self._throttle_time(now):.1f} s")
+        if is_write:
+            self.refused_writes = 0
         self._payer.received(header.size, now)
+        self._mute_for_debt(header.api_key, now)
 
-    def leave(self, metadata: bytes, payload: Sequence[Buffer]) -> int:
-        """An answer goes out. Returns the milliseconds for which the client should ask nothing."""
+    def leave(self, key: int | None, metadata: bytes, payload: Sequence[Buffer]) -> int:
+        """Charge a response, and return the throttle time in milliseconds. `key` is None for an error."""
         now = self._loop.time()
         self._payer.sent(FRAME_SIZE + len(metadata) + sum(map(len, payload)), now)
-        return math.ceil(self._payer.wait(now) * 1000)
+        if key is not None:
+            self._mute_for_debt(key, now)
+        return math.ceil(self._throttle_time(now) * 1000)
 
     def close(self) -> None:
+        self.rests = self._refuse = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _delay(self, now: float) -> float:
+        """Seconds for which the connection stays muted. Raising the quota shortens them."""
+        return min(self._muted_until - now, self._payer.wait(now)) if now < self._muted_until else 0.0
+
+    def _throttle_time(self, now: float) -> float:
+        return max(self._delay(now), self._refuses_writes_until - now)
+
+    def _mute_for_debt(self, key: int, now: float) -> None:
+        if rates := self._policy.rates.get(key):
+            self._mute(now, self._payer.wait(now, 0, rates))
+
+    def _mute(self, now: float, seconds: float) -> None:
+        if seconds > 0:
+            self._muted_until = now + max(seconds, self._delay(now))
+            if not self._policy.refuses:
+                self._rest(now, math.inf)
+
+    def _rest(self, now: float, longest: float) -> None:
+        self.rests, self._rests_until = True, now + longest
+        self._wake_in(min(self._delay(now), longest))
+
+    def _wake_in(self, seconds: float) -> None:
+        if self._timer is None:
+            self._timer = self._loop.call_later(min(seconds, _POLL_SECONDS), self._wake)
+
+    def _wake(self) -> None:
         self._timer = None
+        self._held_at = now = self._loop.time()
         if self.rests:
-            self.rests, self._since = False, None
-        self._go_on()
+            left = min(self._delay(now), self._rests_until - now)
+            self.rests = left > 0
+            if self.rests:
+                self._wake_in(left)
+        self._resume()

@@ -8,7 +8,7 @@ from the most specific subject that sets it, in Kafka's order. A request also co
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from functools import lru_cache, partial
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -64,10 +64,10 @@ class ClientQuota:
         self._version = -1
         self._accounts: tuple[Account, ...] = ()
 
-    def wait(self, now: float, sending: int = 0) -> float:
-        """Seconds until the next request may start, counting `sending` response bytes that are not charged yet."""
-        rates = (rate for account in self._now(now) for rate in account.rates.items())
-        return max((bucket.wait(now, sending if name == BYTES_OUT else 0) for name, bucket in rates), default=0.0)
+    def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
+        """Seconds until the client is within `rates`, counting `sending` response bytes that are not charged yet."""
+        found = (rate for account in self._now(now) for rate in account.rates.items() if rate[0] in rates)
+        return max((bucket.wait(now, sending if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
         self._take(REQUESTS, requests, now)

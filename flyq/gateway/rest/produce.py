@@ -68,10 +68,10 @@ class RestProduce:
                 if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
                     raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             results: list[m.ProduceResult] = []
-            for start in range(0, len(writes), limits.MAX_PARTITIONS_PER_REQUEST):
-                results += await self._write(
-                    peer, topic, writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST], body
-                )
+            with self._registry.http_write():
+                for start in range(0, len(writes), limits.MAX_PARTITIONS_PER_REQUEST):
+                    part = writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST]
+                    results += await self._write(peer, topic, part, body)
             return _response(topic.name, writes, results, warning)
 
     def _plan(self, body: Body, topic: m.TopicInfo) -> tuple[list[PartitionWrite], str | None]:

@@ -195,6 +195,12 @@ class Logins:
 
     # -- the end ------------------------------------------------------------------------------------------
 
+    def is_due(self, session: Session) -> bool:
+        """Return whether a session has expired although its password is still valid."""
+        if session.credential is not Credential.PASSWORD or not 0 < session.ends_ms <= self._wall_ms():
+            return False
+        return not self.over(msgspec.structs.replace(session, ends_ms=0))
+
     def over(self, session: Session) -> str:
         """Why a session is over; empty = it is not."""
         view = self._view()

@@ -136,7 +136,6 @@ async def test_acls_apply_and_revocation_closes_connections(secure: Any) -> None
 
 
 async def test_quotas_apply(secure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.01)
     monkeypatch.setattr("flyq.model.limits.GOODBYE_TIMEOUT_MS", 10)
     async with secure.connect() as client:
         await client.admin.alter_quota("User:shop", {"connections": 1, "bytes_in_per_second": 1024})
@@ -145,7 +144,10 @@ async def test_quotas_apply(secure: Any, monkeypatch: pytest.MonkeyPatch) -> Non
             await plain(second)
         response = await raw.call(produce_request(batch(bytes(500_000))))
         assert produced(response) == (0, 0) and response.throttle_time_ms > 60_000
-        assert produced(await raw.call(produce_request(batch(b"a")))) == (19, -1)
+        raw.send(produce_request(batch(b"a")))
+        async with secure.connect() as client:
+            await client.admin.alter_quota("User:shop", {}, ["bytes_in_per_second"])
+        assert produced(await raw.receive()) == (0, 1)
 
 
 async def test_a_client_certificate_logs_in(secure: Any) -> None:

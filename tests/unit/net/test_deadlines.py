@@ -51,6 +51,7 @@ def test_who_waits_for_memory_is_not_slow_but_is_told_in_the_end(deadlines: Dead
     end = 100 + limits.MEMORY_TIMEOUT_MS / 1000
     assert broken(deadlines, end) is None
     assert isinstance(broken(deadlines, end + 1, is_read=False), BrokerBusy)
+    assert deadlines.broken(end + 1, 100.0, False, PATIENCE, unacknowledged=True) is None
 
 
 def test_who_takes_no_answers_is_stuck_and_told_nothing(deadlines: Deadlines) -> None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
 
-from flyq.model.errors import BrokerBusy, FlyqError, QuotaExceeded
+from flyq.model.errors import BrokerBusy, ConnectionLost, FlyqError, QuotaExceeded
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages.core import (
     ApiVersionsResponse,
@@ -24,10 +25,10 @@ from flyq.net.client import ClientConnection
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.throttle import ConnectionThrottle
 from flyq.protocol import apis
-from flyq.protocol.assembler import Frame
 from flyq.protocol.request import Reply, Request
 from flyq.security.quotas import Quotas
 from tests.support.frame_server import frame_server
+from tests.unit.net.test_server_connection import until
 
 ANSWERS = {
     apis.API_VERSIONS: ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1),
@@ -42,6 +43,7 @@ class Broker:
 
     def __init__(self, **limits: int) -> None:
         self.served: list[str] = []
+        self.written: list[int] = []
         self.registry = ConnectionRegistry(self.handle)
         self.quotas = Quotas()
         self.set(**limits)
@@ -50,8 +52,12 @@ class Broker:
         self.quotas.use({"address:*": Quota("address:*", limits)} if limits else {})
         self.registry.meter = self.quotas if limits else None
 
-    def handle(self, request: Request) -> Reply:
+    def handle(self, request: Request) -> Reply | None:
         self.served.append(request.api.name)
+        if request.api is apis.PRODUCE:
+            self.written.append(len(request.payload))
+            if not request.message.acks:
+                return None
         return Reply(ANSWERS[request.api])
 
 
@@ -68,6 +74,12 @@ async def connected(broker: Broker, clients: int = 1) -> AsyncIterator[list[Clie
 
 def produce(client: ClientConnection, size: int) -> asyncio.Future[object]:
     return client.start_call(apis.PRODUCE, ProduceRequest([ProducePartition(1, 0, size)]), [bytes(size)])  # type: ignore[return-value]
+
+
+def send(client: ClientConnection, size: int) -> None:
+    client.start_call(
+        apis.PRODUCE, ProduceRequest([ProducePartition(1, 0, size)], 0), [bytes(size)], expect_reply=False
+    )
 
 
 async def test_the_answer_says_how_long_to_wait_and_what_comes_earlier_is_held() -> None:
@@ -101,7 +113,7 @@ async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> 
         await held
 
 
-async def test_what_cannot_be_held_is_refused_and_the_socket_rests(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_cannot_be_held_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.2)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
@@ -143,8 +155,8 @@ async def test_a_stop_does_not_wait_for_those_who_are_held(monkeypatch: pytest.M
     is_held = asyncio.Event()
     real = ConnectionThrottle.holds
 
-    def holds(toll: ConnectionThrottle, frame: Frame) -> bool:
-        if found := real(toll, frame):
+    def holds(throttle: ConnectionThrottle, *arguments: object) -> bool:
+        if found := real(throttle, *arguments):
             is_held.set()
         return found
 
@@ -157,3 +169,80 @@ async def test_a_stop_does_not_wait_for_those_who_are_held(monkeypatch: pytest.M
         await broker.registry.close(30)
         with pytest.raises(FlyqError):
             await held
+
+
+@pytest.mark.parametrize("memory", [MIB, 64 * MIB])
+async def test_unacknowledged_writes_are_never_refused(monkeypatch: pytest.MonkeyPatch, memory: int) -> None:
+    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.0)
+    broker, sizes = Broker(bytes_in_per_second=4 * MIB), [300 * KIB + n for n in range(18)]
+    broker.registry.budget.limit = memory
+    async with connected(broker) as (client,):
+        for size in sizes:
+            send(client, size)
+        await client.aclose()
+        assert broker.written == sizes
+
+
+async def test_a_muted_connection_does_not_keep_scarce_memory() -> None:
+    broker = Broker(bytes_in_per_second=KIB)
+    broker.registry.budget.limit = 4 * MIB
+    async with connected(broker) as (client,):
+        await produce(client, 100 * KIB)
+        for size in (2 * MIB, 3 * MIB):
+            send(client, size)
+        await until(lambda: len(broker.written) == 2)
+        (connection,) = broker.registry.connections
+        assert broker.registry.budget.used == 0 and not connection._reading
+        broker.set()
+
+
+async def test_a_write_does_not_overtake_a_refused_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.throttle.BACKLOG_SECONDS", 60.0)
+    broker = Broker(bytes_in_per_second=KIB)
+    async with connected(broker) as (client,):
+        await produce(client, 100 * KIB)
+        with pytest.raises(BrokerBusy):
+            await produce(client, 1)
+        broker.set(bytes_in_per_second=MIB)
+        with pytest.raises(BrokerBusy):
+            await produce(client, 2)
+        flood = [produce(client, 3) for _ in range(300)]
+        errors = await asyncio.gather(*flood, return_exceptions=True)
+        assert isinstance(errors[-1], ConnectionLost) and broker.written == [100 * KIB]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs POLLRDHUP")
+async def test_a_held_write_is_dropped_only_if_its_client_left_and_would_resend_it() -> None:
+    broker = Broker(bytes_in_per_second=KIB)
+    async with connected(broker) as (client,):
+        (connection,) = broker.registry.connections
+        await produce(client, 100 * KIB)
+        abandoned = produce(client, 1)
+        send(client, 2)
+        await until(lambda: bool(connection._waiting))
+        client.abort()
+        await asyncio.gather(abandoned, connection.closed, return_exceptions=True)
+        assert broker.written == [100 * KIB, 2]
+
+
+@pytest.mark.parametrize("end", ["stop", "reset"])
+async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(end: str) -> None:
+    broker, sizes = Broker(bytes_in_per_second=KIB), [100 * KIB, 1, 2]
+    async with connected(broker) as (client,):
+        (connection,) = broker.registry.connections
+        for size in sizes:
+            send(client, size)
+        await until(lambda: len(connection._waiting) == 2)
+        client.last_received = 0.0
+        connection.check_deadlines(asyncio.get_running_loop().time() + 600)
+        await until(lambda: client.last_received > 0)  # a heartbeat
+        if end == "stop":
+            sizes += [MIB, 3]
+            send(client, MIB)
+            send(client, 3)
+            await broker.registry.close()
+        else:
+            connection.abort()
+        await connection.closed
+        assert broker.written == sizes and broker.registry.budget.used == 0

@@ -1,0 +1,167 @@
+"""Quotas, expired sessions and shutdown delay or disconnect a client without changing what is stored."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+from msgspec.structs import replace
+
+import flyq
+from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
+from flyq.kafka.tables.metadata import MetadataRequest
+from flyq.model.limits import KIB, MIB
+from tests.support.kafka import kafka_broker, raw_client
+from tests.support.kafka_requests import batch, produce_request, produced
+from tests.unit.net.test_server_connection import until
+
+PASSWORD = "right-password"
+
+
+class Rig:
+    def __init__(self, broker, client) -> None:
+        self.broker, self.client, self.registry = broker, client, broker.core.registry
+        self.released = asyncio.Event()
+        self.delayed = 0
+
+    def delay_responses(self, monkeypatch) -> None:
+        """Append writes as usual, but keep them in flight until `released`."""
+        services = self.broker.core._services
+        execute = services.execute
+
+        async def later(result):
+            self.delayed += 1
+            await self.released.wait()
+            return await result if asyncio.isfuture(result) else result
+
+        def delayed(request, *arguments):
+            result = execute(request, *arguments)
+            return later(result) if type(request.message).__name__ == "ProduceRequest" else result
+
+        monkeypatch.setattr(services, "execute", delayed)
+
+    def sweep(self, seconds: float = 0.0) -> None:
+        self.registry.sweep(asyncio.get_running_loop().time() + seconds)
+
+    def expire_sessions(self) -> None:
+        for connection in self.registry.connections:
+            if connection.peer.session is not None:
+                connection.peer.session = replace(connection.peer.session, ends_ms=1)
+        self.sweep()
+
+    async def stored(self, count: int) -> list[bytes]:
+        async with self.client.consumer("t", auto_offset_reset="earliest") as consumer, asyncio.timeout(30):
+            return [(await consumer.getone()).value for _ in range(count)]
+
+
+@pytest.fixture
+async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        await client.admin.create_user("app", PASSWORD)
+        yield Rig(broker, client)
+
+
+async def log_in(raw, password: str = PASSWORD):
+    await raw.call(SaslHandshakeRequest("PLAIN"))
+    return await raw.call(SaslAuthenticateRequest(f"\0app\0{password}".encode()))
+
+
+def write(value: bytes, acks: int = -1):
+    return replace(produce_request(batch(value)), acks=acks)
+
+
+@pytest.mark.parametrize("acks", [0, -1])
+async def test_writes_under_a_quota_are_complete_and_in_order(rig, monkeypatch, acks) -> None:
+    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.0)
+    await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": MIB})
+    values = [bytes(MIB + 100 * KIB), *(b"%-20000d" % number for number in range(10))]
+    async with raw_client(rig.broker.kafka_address) as raw:
+        await log_in(raw)
+        for value in values:
+            raw.send(write(value, acks))
+        for offset in range(len(values) if acks else 0):
+            assert produced(await raw.receive()) == (0, offset)
+        assert await rig.stored(len(values)) == values
+    assert rig.registry.waits["bytes_in_per_second"] > 0
+
+
+async def test_a_byte_quota_mutes_only_the_connection_that_writes(rig) -> None:
+    await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})
+    async with raw_client(rig.broker.kafka_address) as raw, raw_client(rig.broker.kafka_address) as other:
+        await log_in(raw)
+        assert (await raw.call(write(bytes(MIB)))).throttle_time_ms > 600_000
+        raw.send(write(bytes(MIB)))
+        await log_in(other)
+        assert (await other.call(MetadataRequest())).throttle_time_ms == 0
+        assert rig.registry.budget.used == 0
+        rig.expire_sessions()  # the reauthentication may be behind the unread write
+        await rig.client.admin.alter_quota("User:app", {}, ["bytes_in_per_second"])
+        assert produced(await raw.receive()) == (0, 1)
+
+
+@pytest.mark.parametrize("end", ["expiry", "new password", "stalled frame"])
+async def test_writes_in_flight_get_their_responses_before_the_connection_closes(rig, monkeypatch, end) -> None:
+    rig.delay_responses(monkeypatch)
+    async with raw_client(rig.broker.kafka_address) as raw:
+        await log_in(raw)
+        raw.send(write(b"a"))
+        raw.send(write(b"b"))
+        await until(lambda: rig.delayed == 2)
+        if end == "expiry":
+            rig.expire_sessions()
+        elif end == "new password":
+            await rig.client.admin.alter_user("app", "another-password")
+            rig.sweep()
+        else:
+            used = rig.registry.budget.used
+            raw.writer.write(b"\0")
+            await until(lambda: rig.registry.budget.used > used)
+            rig.sweep(11)
+        raw.send(write(bytes(MIB)))
+        await until(lambda: any(connection._failed for connection in rig.registry.connections))
+        rig.released.set()
+        assert [produced(await raw.receive()) for _ in range(2)] == [(0, 0), (0, 1)]
+        assert await raw.is_closed() and rig.delayed == 2
+
+
+async def test_a_native_write_in_flight_is_not_repeated_after_expiry(rig, monkeypatch) -> None:
+    rig.delay_responses(monkeypatch)
+    login = {"user": "app", "password": PASSWORD}
+    async with flyq.connect(rig.broker.address, **login) as client, client.producer(acks=1) as producer:
+        sent = asyncio.ensure_future(producer.send_and_wait("t", b"a"))
+        await until(lambda: rig.delayed == 1)
+        rig.expire_sessions()
+        rig.released.set()
+        assert (await sent).offset == 0 and rig.delayed == 1
+
+
+async def test_an_expired_session_can_reauthenticate_and_keeps_unacknowledged_writes(rig) -> None:
+    async with raw_client(rig.broker.kafka_address) as raw:
+        await log_in(raw)
+        rig.expire_sessions()
+        assert (await log_in(raw)).error_code == 0
+        assert produced(await raw.call(write(b"a"))) == (0, 0)
+        rig.expire_sessions()
+        raw.send(write(b"b", 0))
+        raw.send(write(b"c", 0))
+        assert await raw.is_closed()
+        assert await rig.stored(3) == [b"a", b"b", b"c"]
+
+
+async def test_a_stop_waits_for_an_http_write(rig, monkeypatch) -> None:
+    rig.delay_responses(monkeypatch)
+    url = f"http://{rig.broker.address}/v1/topics/t/records"
+    async with aiohttp.ClientSession() as http:
+        response = asyncio.ensure_future(http.post(url, json={"value": "a"}))
+        await until(lambda: rig.delayed == 1)
+        closing = asyncio.ensure_future(rig.registry.close(60))
+        await until(lambda: rig.registry.is_closing and not rig.registry.connections)
+        async with http.post(url, json={"value": "b"}) as refused:
+            assert refused.status == 503 and not closing.done()
+        rig.released.set()
+        assert (await response).status == 200
+        await closing
