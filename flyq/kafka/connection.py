@@ -120,11 +120,19 @@ class KafkaConnection(BaseServerConnection):
 
     def check_deadlines(self, now: float) -> None:
         """Also close a connection that holds memory behind a long poll or a rebalance while others need it."""
+        if self._session.login_penalty and self._exchanges:
+            return
         super().check_deadlines(now)
         if self._exchanges and self._registry.budget.waiting and self._exchanges[0].key not in _PIPELINED:
             stalled = stopwatch() - self._exchanges[0].arrived > limits.STALL_TIMEOUT_MS / 1000
             if stalled and sum(frame.cost for frame in self._waiting) > RECEIVE_BUFFER:
                 self._fail(BrokerBusy("large requests are queued behind a slow one, and request memory is exhausted"))
+
+    def shut_down(self) -> None:
+        if self._session.login_penalty:
+            self.close()
+        else:
+            super().shut_down()
 
     def _session_expired(self) -> None:
         """As in Kafka, wait for the next request: clients reauthenticate only when they have something to send."""
@@ -232,9 +240,11 @@ class KafkaConnection(BaseServerConnection):
         api, call, code = exchange.api, exchange.call, 0
         if isinstance(result, Exception):
             code = result.code if isinstance(result, FlyqError) else FlyqError.code
+            paused_login = isinstance(result, BrokerBusy) and self._session.mechanism
             if (
                 api
                 and call
+                and not paused_login
                 and isinstance(result, FlyqError)
                 and not isinstance(result, MalformedFrame | FrameTooLarge)
             ):

@@ -108,6 +108,7 @@ class Session(msgspec.Struct):
         mechanism: The SASL mechanism, while authentication is in progress.
         bare_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
         closing: Close the connection after the current response.
+        login_penalty: Seconds by which the response to a failed login is delayed.
     """
 
     broker: KafkaBroker
@@ -117,6 +118,7 @@ class Session(msgspec.Struct):
     bare_tokens: bool = False
     scram: ScramServer | None = None
     closing: bool = False
+    login_penalty: float = 0.0
     batch_order: BatchOrder = msgspec.field(default_factory=BatchOrder)
 
 

@@ -1,4 +1,7 @@
-"""SASL authentication with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN. Every failure closes the connection."""
+"""SASL authentication with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN. Every failure closes the connection.
+
+Clients treat any error response as fatal, so an attempt during a pause of logins gets none; they reconnect instead.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.session import Call, Session
 from flyq.kafka.tables import handshake as t
 from flyq.model import security
-from flyq.model.errors import AuthenticationFailed, BrokerBusy
+from flyq.model.errors import AuthenticationFailed
 from flyq.security.authn.tokens import is_token
 
 PLAIN = "PLAIN"
@@ -53,6 +56,7 @@ async def _step(session: Session, token: Buffer) -> bytes:
         return b""
     except Exception:
         session.closing = True
+        await asyncio.sleep(session.login_penalty)
         raise
 
 
@@ -68,7 +72,7 @@ def _scram(session: Session, token: bytes) -> bytes:
         proof = server.final(token, repeated_nonce=True)
         _enter(session, logins.by_password(remote, server.user, server.shown))
     except AuthenticationFailed:
-        logins.failed(remote, server.user)
+        session.login_penalty = logins.failed(remote, server.user)
         raise
     return proof
 
@@ -87,7 +91,7 @@ async def _plain(session: Session, token: bytes) -> security.Session:
         logins.check_pause(remote, user)
         credential = await asyncio.to_thread(logins.fitting, user, password)
         if credential is None:
-            logins.failed(remote, user)
+            session.login_penalty = logins.failed(remote, user)
             raise AuthenticationFailed("the user name or the password is wrong")
         return logins.by_password(remote, user, credential)
 
@@ -104,6 +108,6 @@ APIS = (
     api(17, "SaslHandshake", (0, 1), None, t.SaslHandshakeRequest, t.SaslHandshakeResponse, handshake, throttled=False),
     api(
         36, "SaslAuthenticate", (0, 2), 2, t.SaslAuthenticateRequest, t.SaslAuthenticateResponse, authenticate,
-        throttled=False, errors={BrokerBusy: Code.SASL_AUTHENTICATION_FAILED},
+        throttled=False,
     ),
 )  # fmt: skip

@@ -1,7 +1,10 @@
-"""Increasing backoff after failed logins. Times are arguments.
+"""Limits the rate of failed logins. Times are arguments.
 
 Failures are counted per address and per (address, user), so guessing a password cannot lock the user out elsewhere.
 Addresses can be shared, so a user who has logged in from one is exempt from other users' failures there.
+
+Each failure adds a debt of `INTERVAL`, and attempts are paused while one more would exceed `FREE` intervals. A client
+that is made to wait for `penalty` stays below that, which leaves attempts for other instances with the right password.
 """
 
 from __future__ import annotations
@@ -10,11 +13,16 @@ import ipaddress
 from typing import NamedTuple
 
 FREE = 5
-"""Failures of one name that cost nothing: people mistype."""
+"""Failures of one name in quick succession: people mistype."""
 FREE_OF_ALL = 50
 """The same for one place, whatever the names: many users may share an address, and a program that tries a wrong
 password for ever counts for little."""
-LONGEST = 30.0
+INTERVAL = 10.0
+"""Seconds between further failures of one name."""
+INTERVAL_OF_ALL = 30.0
+"""The same for one place."""
+PENALTY = 25.0
+"""Shorter than the 30 s after which clients abandon a login."""
 FORGOTTEN = 600.0
 """Seconds without a failure after which nothing is held against anybody."""
 MAX_REMEMBERED = 10_000
@@ -23,7 +31,8 @@ MAX_REMEMBERED = 10_000
 
 class _Failures(NamedTuple):
     times: int
-    until: float
+    until: float  # the end of the pause
+    repaid: float  # the end of the debt
 
 
 class LoginBackoff:
@@ -42,16 +51,21 @@ class LoginBackoff:
 
     def failed(self, remote: str, name: str, now: float) -> None:
         place = source_network(remote)
-        if self._add((place, name), FREE, now) <= FREE:
-            self._add((place, ""), FREE_OF_ALL, now)
+        if self._add((place, name), FREE, INTERVAL, now) <= FREE:
+            self._add((place, ""), FREE_OF_ALL, INTERVAL_OF_ALL, now)
         while len(self._known) > MAX_REMEMBERED:
             del self._known[next(iter(self._known))]
 
-    def _add(self, key: tuple[str, str], free: int, now: float) -> int:
+    def penalty(self, remote: str, name: str, now: float) -> float:
+        """Seconds by which to delay the response to the latest failure, for a client that would retry at once."""
+        known = self._known.get((source_network(remote), name))
+        return PENALTY if known is not None and known.repaid - now > 2 * INTERVAL else 0.0
+
+    def _add(self, key: tuple[str, str], free: int, interval: float, now: float) -> int:
         before = self._known.pop(key, None)
-        times = 1 if before is None or now - before.until > FORGOTTEN else before.times + 1
-        pause = 0.0 if times < free else min(LONGEST, 2.0 ** min(10, times - free))
-        self._known[key] = _Failures(times, now + pause)
+        times = 1 if before is None or now - before.repaid > FORGOTTEN else before.times + 1
+        repaid = max(now, now if before is None else before.repaid) + interval
+        self._known[key] = _Failures(times, repaid - (free - 1) * interval, repaid)
         return times
 
     def succeeded(self, remote: str, name: str) -> None:

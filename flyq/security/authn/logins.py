@@ -116,10 +116,12 @@ class Logins:
             self._told("paused", remote, name)
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
-    def failed(self, remote: str, name: str) -> None:
+    def failed(self, remote: str, name: str) -> float:
+        """Count a wrong password, and return `LoginBackoff.penalty`."""
         name = _cut(name)
         self._attempts.failed(remote, name, self._now())
         self._told("refused", remote, name)
+        return self._attempts.penalty(remote, name, self._now())
 
     def by_password(self, remote: str, name: str, shown: ScramCredential | None) -> Session:
         """The session of who has just shown that he knows the password of `shown`. A login takes a while: who began it

@@ -165,3 +165,20 @@ async def test_a_stop_waits_for_an_http_write(rig, monkeypatch) -> None:
         rig.released.set()
         assert (await response).status == 200
         await closing
+
+
+async def test_an_instance_with_an_old_password_does_not_keep_out_the_right_one(rig, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.security.authn.attempts.INTERVAL", 600.0)
+    monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 600.0)
+    for _ in range(2):
+        async with raw_client(rig.broker.kafka_address) as stale:
+            assert (await log_in(stale, "old-password")).error_code == 58
+    async with raw_client(rig.broker.kafka_address) as stale:
+        attempt = asyncio.ensure_future(log_in(stale, "old-password"))
+        await until(lambda: any(c._session.login_penalty for c in rig.registry.connections if hasattr(c, "_session")))
+        rig.sweep(11)
+        async with raw_client(rig.broker.kafka_address) as raw:
+            assert (await log_in(raw)).error_code == 0 and not attempt.done()
+        await rig.broker.stop()
+        with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+            await attempt

@@ -101,7 +101,7 @@ async def test_old_clients_send_bare_tokens_and_repeat_their_nonce(secure: Any) 
                 assert await raw.is_closed()
 
 
-async def test_failed_logins_close_the_connection_and_back_off(secure: Any) -> None:
+async def test_failed_logins_close_the_connection_and_back_off(secure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     async with connect(secure) as raw:
         raw.send(MetadataRequest())
         assert await raw.is_closed()
@@ -111,13 +111,14 @@ async def test_failed_logins_close_the_connection_and_back_off(secure: Any) -> N
     async with logged_in(secure) as raw:
         assert (await plain(raw)).session_lifetime_ms == 3_600_000
         assert "already authenticated" in (await plain(raw, "admin", secure.admin_login.password)).error_message
-    for _ in range(30):
+    monkeypatch.setattr("flyq.security.authn.attempts.PENALTY", 0.0)
+    monkeypatch.setattr("flyq.security.authn.attempts.INTERVAL", 600.0)
+    for _ in range(5):
         async with connect(secure) as raw:
-            response = await plain(raw, "shop", "wrong")
-            assert response.error_code == 58 and await raw.is_closed()
-        if "too many failed logins" in response.error_message:
-            return
-    pytest.fail("logins were never paused")
+            assert (await plain(raw, "shop", "wrong")).error_code == 58 and await raw.is_closed()
+    async with connect(secure) as raw:
+        with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):  # an error code would be fatal
+            await plain(raw)
 
 
 async def test_acls_apply_and_revocation_closes_connections(secure: Any) -> None:

@@ -19,7 +19,7 @@ from flyq.model.security import (
     Token,
     User,
 )
-from flyq.security.authn.attempts import FREE, FREE_OF_ALL, LONGEST, MAX_REMEMBERED, LoginBackoff, source_network
+from flyq.security.authn.attempts import FREE, FREE_OF_ALL, INTERVAL, MAX_REMEMBERED, LoginBackoff, source_network
 from flyq.security.authn.logins import PAGE_SECONDS, Logins
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.authn.scram import make_credential
@@ -184,7 +184,7 @@ def test_failures_cost_time_where_they_happen(cluster: Cluster) -> None:
         logins.check_pause("10.0.0.1:6000", "anna")
     logins.check_pause("10.0.0.2:5000", "anna")
     logins.check_pause(HERE, "bob")
-    cluster.now += 2
+    cluster.now += INTERVAL
     logins.check_pause(HERE, "anna")
     cluster.enter()
     logins.failed(HERE, "anna")
@@ -209,7 +209,7 @@ def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
         waits.append(attempts.wait(HERE, "anna", now))
         now += waits[-1]
     assert waits[: FREE - 1] == [0.0] * (FREE - 1)
-    assert waits == sorted(waits) and waits[-1] == LONGEST
+    assert waits == sorted(waits) and waits[-1] == INTERVAL
     attempts.failed(HERE, "anna", now + 1000)
     assert attempts.wait(HERE, "anna", now + 1000) == 0
     for _ in range(2 * FREE_OF_ALL):
@@ -218,6 +218,14 @@ def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
     for number in range(FREE_OF_ALL):
         attempts.failed("10.0.0.9:1", f"user-{number}", 0.0)
     assert attempts.wait("10.0.0.9:1", "somebody", 0.0) > 0
+
+
+def test_a_client_that_repeats_an_old_password_never_pauses_logins() -> None:
+    attempts, now = LoginBackoff(), 0.0
+    for _ in range(100):
+        attempts.failed(HERE, "anna", now)
+        assert attempts.wait(HERE, "anna", now) == 0
+        now += attempts.penalty(HERE, "anna", now) + 0.1
 
 
 def test_nobody_keeps_out_the_users_of_a_proxy() -> None:
