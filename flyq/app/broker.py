@@ -257,5 +257,7 @@ def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tup
 
 
 def _expiry_ms(image: MetadataImage, name: str) -> int | None:
+    """Return the age at which a producer's timestamp expires its record, if it can."""
     topic = image.topic(name)
-    return None if topic is None else parse_topic_config(image.effective_configs(topic)).expiry_ms
+    config = None if topic is None else parse_topic_config(image.effective_configs(topic))
+    return None if config is None or config.uses_append_time else config.expiry_ms

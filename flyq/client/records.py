@@ -49,7 +49,7 @@ class RecordMetadata(msgspec.Struct, gc=False, frozen=True):
         topic: The topic name.
         partition: The partition number.
         offset: The record's offset, or -1 with `acks=0`.
-        timestamp: Milliseconds since the Unix epoch.
+        timestamp: Milliseconds since the Unix epoch; the broker's time if the topic uses `LogAppendTime`.
     """
 
     topic: str

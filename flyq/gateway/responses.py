@@ -31,6 +31,7 @@ _STATUS: dict[type[FlyqError], int] = {
     errors.RecordTooLarge: 413,
     errors.RejectedByValidator: 422,
     errors.KeyRequired: 422,
+    errors.InvalidBatch: 422,
     errors.NotUpgraded: 426,
     errors.NotAuthorized: 403,
     errors.AuthenticationFailed: 401,

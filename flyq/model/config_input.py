@@ -17,7 +17,13 @@ from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
 _LIMITS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
 _UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
 _LISTS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
-_CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records")
+_CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records", "compression.type")
+_TIMESTAMP_LIMITS = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
+_SPELLINGS = {
+    ("compression.type", "none"): "uncompressed",
+    ("message.timestamp.type", "createtime"): "CreateTime",
+    ("message.timestamp.type", "logappendtime"): "LogAppendTime",
+}
 
 
 def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
@@ -55,6 +61,10 @@ def rewrite_value(key: str, text: str) -> str:
     text = text.strip()
     if key in _LIMITS and text.lower() in _UNLIMITED:
         return str(FOREVER)
+    if key in _TIMESTAMP_LIMITS and text.lower() in _UNLIMITED:
+        return LONG_MAX
+    if spelling := _SPELLINGS.get((key, text.lower())):
+        return spelling
     if text == LONG_MAX and key == "flush.messages":
         return str(MAX_FLUSH_MESSAGES)
     if text == LONG_MAX and key.endswith(".ms"):

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flyq.model.errors import InvalidConfig
+from flyq.model.feature_levels import KAFKA_LEVEL, RECORD_SETTINGS_LEVEL
 
 LONG_MAX = str(2**63 - 1)
 """How Kafka writes "never"."""
@@ -27,11 +28,9 @@ class KafkaKey(NamedTuple):
 _NUMBER = ("must be a number", r"-?[0-9]{1,19}")
 _BOOLEAN = ("must be true or false", "true|false")
 _REPLICAS = KafkaKey("", "must be * or a list of PARTITION:BROKER", r"\*|[0-9:, ]+")
-_ANY_TIMESTAMP = KafkaKey(LONG_MAX, "FlyQ does not limit timestamps with this setting")
 _NO_TIERS = "FlyQ has no tiered storage"
 
 KAFKA_ONLY_KEYS = {
-    "compression.type": KafkaKey("producer", "the producer sets compression (compression= or flyq produce -z)"),
     "compression.gzip.level": KafkaKey("-1", *_NUMBER),
     "compression.lz4.level": KafkaKey("9", *_NUMBER),
     "compression.zstd.level": KafkaKey("3", *_NUMBER),
@@ -40,10 +39,9 @@ KAFKA_ONLY_KEYS = {
     "local.retention.bytes": KafkaKey("-2", _NO_TIERS),
     "local.retention.ms": KafkaKey("-2", _NO_TIERS),
     "message.downconversion.enable": KafkaKey("false", *_BOOLEAN),
-    "message.timestamp.after.max.ms": _ANY_TIMESTAMP,
-    "message.timestamp.before.max.ms": _ANY_TIMESTAMP,
-    "message.timestamp.difference.max.ms": _ANY_TIMESTAMP,
-    "message.timestamp.type": KafkaKey("CreateTime", "records always keep the producer's timestamp"),
+    "message.timestamp.difference.max.ms": KafkaKey(
+        LONG_MAX, "use message.timestamp.before.max.ms and message.timestamp.after.max.ms"
+    ),
     "preallocate": KafkaKey("false", *_BOOLEAN),
     "remote.storage.enable": KafkaKey("false", _NO_TIERS),
     "segment.index.bytes": KafkaKey("10485760", *_NUMBER),
@@ -52,6 +50,30 @@ KAFKA_ONLY_KEYS = {
         "false", "use flyq admin partitions recover to elect a replica that is not in sync"
     ),
 }
+
+RECORD_SETTINGS = {
+    "compression.type": "producer",
+    "message.timestamp.after.max.ms": LONG_MAX,
+    "message.timestamp.before.max.ms": LONG_MAX,
+    "message.timestamp.type": "CreateTime",
+}
+"""Keys that take effect from feature level 6. At level 5 they are Kafka-only keys that accept just these defaults."""
+
+
+def needed_level(configs: Mapping[str, str], *, of_topic: bool = True) -> int:
+    """Return the feature level at which canonical `configs` can be stored, for a topic or else for the cluster."""
+    level = 1
+    for key, value in configs.items():
+        if key in RECORD_SETTINGS and not (of_topic and value == RECORD_SETTINGS[key]):
+            return RECORD_SETTINGS_LEVEL
+        if key in RECORD_SETTINGS or key in KAFKA_ONLY_KEYS:
+            level = KAFKA_LEVEL
+    return level
+
+
+def is_storable(key: str, level: int, *, of_topic: bool = True) -> bool:
+    """Return whether some value of a known key can be stored at a feature level."""
+    return needed_level({key: RECORD_SETTINGS.get(key, "")}, of_topic=of_topic) <= level
 
 
 def split_kafka_only(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:

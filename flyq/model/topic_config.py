@@ -34,6 +34,7 @@ FOREVER = -1
 DAY_MS = 86_400_000
 MAX_DURATION_MS = 10**15
 MAX_FLUSH_MESSAGES = 10**12
+NO_TIMESTAMP_LIMIT = 2**63 - 1
 
 RESTORED_FROM = "restore.backup.id"
 RESTORE_INCOMPLETE = "restore.incomplete"
@@ -72,6 +73,10 @@ class TopicConfig(msgspec.Struct, frozen=True):
     partitioner: str = "sticky-key-hash"
     validate_records: str = "full"
     validators: str = ""
+    compression_type: str = "producer"
+    message_timestamp_type: str = "CreateTime"
+    message_timestamp_before_max_ms: int = NO_TIMESTAMP_LIMIT
+    message_timestamp_after_max_ms: int = NO_TIMESTAMP_LIMIT
 
     def index_strategy_of(self, partition: int) -> str:
         """The name of a partition's strategy: the topic's, unless the partition has its own."""
@@ -92,6 +97,11 @@ class TopicConfig(msgspec.Struct, frozen=True):
     def compacts(self) -> bool:
         """Is the latest record of each key kept, and what it supersedes removed (S8)?"""
         return "compact" in self.cleanup_policy
+
+    @property
+    def uses_append_time(self) -> bool:
+        """Whether the leader replaces the producer's timestamps with its own time."""
+        return self.message_timestamp_type == "LogAppendTime"
 
 
 class RestoringConfig(TopicConfig, frozen=True):
@@ -245,6 +255,19 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
         _choice("header", "full"), "full checks every produced record; header checks only batch headers and checksums"
     ),
     "validators": ConfigKey(_rules, "validators for every batch, such as key-required,header-required:trace-id"),
+    "compression.type": ConfigKey(
+        _choice("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
+        "codec of stored batches: producer (as sent), uncompressed, gzip, snappy, lz4 or zstd",
+    ),
+    "message.timestamp.type": ConfigKey(
+        _choice("CreateTime", "LogAppendTime"), "CreateTime (the producer's timestamp) or LogAppendTime (the leader's)"
+    ),
+    "message.timestamp.before.max.ms": ConfigKey(
+        _duration(0, NO_TIMESTAMP_LIMIT), "how far a CreateTime timestamp may be behind the leader's clock"
+    ),
+    "message.timestamp.after.max.ms": ConfigKey(
+        _duration(0, NO_TIMESTAMP_LIMIT), "how far a CreateTime timestamp may be ahead of the leader's clock"
+    ),
 }
 
 

@@ -12,10 +12,11 @@ cbor2 encodes and decodes a whole column in one C call; nothing here loops over 
 from __future__ import annotations
 
 import io
+import struct
 import sys
 from array import array
-from collections.abc import Sequence
-from itertools import pairwise
+from collections.abc import Iterator, Sequence
+from itertools import pairwise, repeat
 from typing import Annotated, Any, cast
 
 import msgspec
@@ -32,6 +33,7 @@ _BYTES, ARRAY = 2, 4  # major types of CBOR
 _FIVE = b"\x85"  # head of an array of five
 _NULL = 0xF6
 _I32_SIZE = 4
+_I64 = struct.Struct("<q")
 _SCAN_FROM = 256 * KIB
 """A smaller headers column cannot do harm, whatever it holds: it takes at most 60 times its size in memory."""
 
@@ -88,6 +90,25 @@ def body_parts(
     parts[1::2] = values
     front = _FIVE + encode(_pack("q", timestamps)) + encode(keys) + item_head(ARRAY, len(values))
     return [front, *parts, encode(headers) + encode(_pack("i", offsets))]
+
+
+def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
+    """Yield the timestamp deltas of a valid plain body without decoding its other columns."""
+    if body[1] == _NULL:
+        return repeat(0, count)
+    start = _timestamps_start(body)
+    return (delta for (delta,) in _I64.iter_unpack(bytes(body[start : start + _I64.size * count])))
+
+
+def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
+    """Yield the pieces of a valid plain body that has a timestamps column, with null in its place."""
+    yield _FIVE + bytes([_NULL])
+    yield memoryview(body)[_timestamps_start(body) + _I64.size * count :]
+
+
+def _timestamps_start(body: Buffer) -> int:
+    short = body[1] & 0x1F
+    return 2 if short < 24 else 2 + (1 << short - 24)
 
 
 def item_head(major: int, argument: int) -> bytes:

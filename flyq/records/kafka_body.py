@@ -13,12 +13,13 @@ from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
-from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH
+from flyq.model.limits import KIB, MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.body import Columns
 from flyq.records.message import Headers
 
 _NEGATIVE = 1
 """The sign bit in the first byte of a zigzag varint."""
+_PIECE_BYTES = 256 * KIB
 
 
 class Scan(NamedTuple):
@@ -148,6 +149,30 @@ def select_records(body: Buffer, kept: Sequence[int]) -> bytearray:
             selected += body[at : start + length]
         at = start + length
     return selected
+
+
+def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
+    """Yield the timestamp deltas of a valid plain body."""
+    at = 0
+    for _ in range(count):
+        length, start = _read_varint(body, at)
+        yield _read_varint(body, start + 1)[0]
+        at = start + length
+
+
+def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
+    """Yield the pieces of a valid plain body with every timestamp delta set to 0."""
+    view, piece, at = memoryview(body), bytearray(), 0
+    for _ in range(count):
+        length, start = _read_varint(view, at)
+        rest, at = _read_varint(view, start + 1)[1], start + length
+        piece += _varint(at - rest + 2) + b"\0\0"
+        if len(piece) + at - rest < _PIECE_BYTES:
+            piece += view[rest:at]
+        else:
+            yield from (piece, view[rest:at])
+            piece = bytearray()
+    yield piece
 
 
 def _read_varint(data: Buffer, at: int) -> tuple[int, int]:

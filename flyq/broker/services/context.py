@@ -46,6 +46,9 @@ class Appended(Protocol):
     @property
     def offsets(self) -> Sequence[int]: ...
 
+    @property
+    def has_duplicates(self) -> bool: ...
+
 
 class Read(Protocol):
     """Whole batches and the offset behind them."""

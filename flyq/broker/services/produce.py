@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, TypeAlias, cast
 
 from flyq.broker.cluster.producer_owners import check_owner
+from flyq.broker.services.batch_rewriter import BatchRewriter, Stamped, with_append_times
 from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.partition_errors import explained, refusal
@@ -34,6 +36,7 @@ from flyq.net.eager_future import EagerFuture
 from flyq.records import budget
 from flyq.records.header import MAGIC_KAFKA
 from flyq.records.record_check import InlineCheck, RecordCheck, lacks_max_timestamp
+from flyq.records.stored_form import check_timestamps, limits_timestamps, needs_rewrite
 from flyq.records.validation import check_produced
 from flyq.security.validation.validators import chain_of
 from flyq.storage.producers.sequence_check import ResumingBatches
@@ -53,6 +56,7 @@ class ProduceHandler:
         self._metrics = context.metrics
         self._workers = context.workers
         self._isolation = context.isolation
+        self._rewriter = BatchRewriter(context)
         self._turns: dict[PartitionId, asyncio.Future[None]] = {}
 
     def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None] | None:
@@ -157,6 +161,9 @@ class ProduceHandler:
             now_ms, limit = self._context.wall_ms(), config.max_message_bytes
             check = RecordCheck(data, batches, keyed=config.compacts, now_ms=now_ms, max_batch_bytes=limit)
             data, batches = await check.run(self._workers)
+            for at, header in batches if limits_timestamps(config) else ():
+                batch = data[at : at + header.size]
+                await budget.run(self._workers, partial(check_timestamps, batch, header, config, now_ms))
         chain = chain_of(config.validators)
         if chain is not None and chain.isolated:
             # Slow validators get their own threads, so that they cannot starve the shared workers.
@@ -195,30 +202,33 @@ class ProduceHandler:
         turn: asyncio.Future[None],
     ) -> Appended:
         """Prepare the batches if `config` is given, wait for the previous request, append, and release the next."""
-        try:
+        resuming, size = isinstance(batches, ResumingBatches), len(data)
+        async with AsyncExitStack() as stack:
             try:
-                if config is not None:
-                    resuming = isinstance(batches, ResumingBatches)
-                    data, batches = await self._prepare(partition.topic, config, data, batches)
-                    if resuming:
-                        batches = ResumingBatches(batches)
-                if batches[0][1].magic == MAGIC_KAFKA:
-                    await self._kafka_level.activate()
-            except RejectedByValidator as error:
-                self._count_refusal(partition, error)
-                raise
+                try:
+                    if config is not None:
+                        data, batches = await self._prepare(partition.topic, config, data, batches)
+                    if batches[0][1].magic == MAGIC_KAFKA:
+                        await self._kafka_level.activate()
+                except RejectedByValidator as error:
+                    self._count_refusal(partition, error)
+                    raise
+                finally:
+                    if previous is not None:
+                        await previous
+                if config is not None and _rewrites(config, batches):
+                    data, batches = await stack.enter_async_context(self._rewriter.rewritten(config, data, batches))
+                outcome = partition.produce(data, ResumingBatches(batches) if resuming else batches, acks, leader_epoch)
+                self._count(partition, size, batches)
             finally:
-                if previous is not None:
-                    await previous
-            outcome = partition.produce(data, batches, acks, leader_epoch)
-            self._count(partition, len(data), batches)
-        finally:
-            turn.set_result(None)
-            if self._turns.get(partition.id) is turn:
-                del self._turns[partition.id]
-        if isinstance(outcome, asyncio.Future):
-            return cast(Appended, await outcome)
-        return outcome
+                turn.set_result(None)
+                if self._turns.get(partition.id) is turn:
+                    del self._turns[partition.id]
+            appended: Appended = await outcome if isinstance(outcome, asyncio.Future) else outcome
+        if config is not None and config.uses_append_time:
+            del data  # it no longer counts towards the rewriter's limit
+            return await with_append_times(partition, batches, appended)
+        return appended
 
     # -- the answer ---------------------------------------------------------------------------------------
 
@@ -290,6 +300,7 @@ class ProduceHandler:
             base_offset=outcome.base_offset,
             next_offset=outcome.next_offset,
             offsets=list(outcome.offsets),
+            append_times=outcome.append_times if type(outcome) is Stamped else [],
         )
 
     def _settled(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
@@ -332,15 +343,26 @@ def _retrieve(future: asyncio.Future[Any]) -> None:
         future.exception()
 
 
+def _rewrites(config: TopicConfig, batches: Batches) -> bool:
+    if config.compression_type == "producer":
+        return config.uses_append_time
+    return any(needs_rewrite(config, header) for _, header in batches)
+
+
+def _reads_records(config: TopicConfig, batches: Batches) -> bool:
+    """Return whether a step after validation reads the records."""
+    return bool(config.validators) or _rewrites(config, batches) or limits_timestamps(config)
+
+
 def _checks_records(config: TopicConfig, batches: Batches) -> bool:
-    if config.validate_records == "full" or config.validators or config.compacts:
+    if config.validate_records == "full" or config.compacts or _reads_records(config, batches):
         return True
     return batches[0][1].magic == MAGIC_KAFKA and any(lacks_max_timestamp(header) for _, header in batches)
 
 
 def _needs_worker(config: TopicConfig, data: memoryview, batches: Batches, inline: InlineCheck) -> bool:
     """Return whether the batches need `_prepare`. If not, they have passed every check."""
-    if config.validators:
+    if _reads_records(config, batches):
         return True
     return _checks_records(config, batches) and not inline.accepts(data, batches, config.compacts)
 

@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 
 from flyq.model.errors import CorruptState, InvalidConfig, UnsupportedVersion
+from flyq.model.kafka_topic_config import split_kafka_only
 from flyq.model.messages.backup import BackupId, ClusterMetadata
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
 from flyq.model.topic_config import canonical_config
@@ -87,7 +88,7 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
 def _check_consistency(manifest: Manifest) -> None:
     metadata = manifest.metadata
     for configs in metadata.broker_configs, metadata.configs, *(topic.configs for topic in metadata.topics):
-        canonical_config(configs)
+        canonical_config(split_kafka_only(configs)[0])
     expected = sorted((topic.name, topic.partitions) for topic in metadata.topics)
     if expected != sorted((name, len(partitions)) for name, partitions in manifest.partitions.items()):
         raise ValueError("its topics and partitions do not match")

@@ -310,9 +310,11 @@ class Accumulator:
 
     # -- outcomes -----------------------------------------------------------------------------------------
 
-    def succeeded(self, queue: PartitionQueue, base_offset: int, offsets: Sequence[int] = ()) -> None:
+    def succeeded(
+        self, queue: PartitionQueue, base_offset: int, offsets: Sequence[int] = (), append_times: Sequence[int] = ()
+    ) -> None:
         """The request under way was acknowledged; `base_offset` -1 = without offsets (acks=0). `offsets`: of each
-        batch, if they do not follow one another in the log."""
+        batch, if they do not follow one another in the log. `append_times`: of each batch, if the broker set them."""
         batches, queue.in_flight = queue.in_flight, []
         queue.attempts = 0
         queue.retry_at = 0.0
@@ -321,6 +323,8 @@ class Accumulator:
             if len(offsets) == len(batches):
                 base_offset = offsets[at]
             if not batch.done:  # else its time was over
+                if len(append_times) == len(batches) and append_times[at] >= 0:
+                    batch.replace_timestamps(append_times[at])
                 self._finish(batch, base_offset, None)
             if base_offset >= 0:
                 base_offset += batch.count

@@ -149,6 +149,10 @@ class Batch:
         """Of the records [start, stop)."""
         return chain.from_iterable(map(repeat, *self._runs(start, stop)))
 
+    def replace_timestamps(self, append_time: int) -> None:
+        """Report the broker's append time for every record."""
+        self._run_starts, self._run_timestamps = [0], [append_time]
+
     def seal(self, codec: int, *, checksum: bool = True) -> bytearray:
         """Encode once; the columns but the timestamps are let go. A codec that makes the batch larger is not used,
         so that a batch never outgrows `size`. Without `checksum` it gets one together with its numbers."""

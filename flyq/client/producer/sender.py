@@ -395,7 +395,7 @@ class Sender:
                 self._failover.found(queue)
                 if self._identity is None:
                     warn_of_duplicates(self._cluster.events, queue)
-                self._machine.succeeded(queue, result.base_offset, result.offsets)
+                self._machine.succeeded(queue, result.base_offset, result.offsets, result.append_times)
                 continue
             error = error_from_code(result.error, result.message, result.details)
             if isinstance(error, MetadataError):

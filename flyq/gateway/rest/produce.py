@@ -132,8 +132,9 @@ def _response(
             errors.append(error := error_from_code(result.error, result.message, result.details))
             rows.update(_failed_rows(write, error))
         else:
+            stamp = {"timestamp": result.append_times[0]} if result.append_times else {}  # the same for all batches
             for offset, position in enumerate(write.positions, result.base_offset):
-                rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written"}
+                rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written", **stamp}
     body = {"topic": topic, "records": [rows[position] for position in range(len(rows))]}
     if warning is not None:
         body["warning"] = warning

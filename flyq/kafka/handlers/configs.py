@@ -90,11 +90,9 @@ def _read_only(call: Call) -> dict[str, m.ConfigValue]:
     values = {
         "auto.create.topics.enable": str(broker.settings.auto_create_topics).lower(),
         "broker.id": broker.broker_id,
-        "compression.type": "producer",
         "default.replication.factor": min(DEFAULT_REPLICATION_FACTOR, len(broker.image.assignable)),
         "delete.topic.enable": "true",
         "log.dirs": broker.settings.data_dir,
-        "log.message.timestamp.type": "CreateTime",
         "node.id": broker.broker_id,
         "num.partitions": broker.settings.num_partitions,
         "unclean.leader.election.enable": "false",

@@ -24,7 +24,8 @@ from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, check_bat
 _OPTIONS = struct.Struct(">hi")
 _BATCH = struct.Struct(">qi31xqhi")
 """Base offset, length, producer id, producer epoch and base sequence."""
-_RESULT = struct.Struct(">ihq")
+_RESULT = struct.Struct(">ihqq")
+"""Partition, error code, base offset and log append time."""
 _LOCAL_TIMEOUT_MS = 30_000
 """Kafka applies the request's timeout only to acks=all, so other requests may carry any value."""
 _RECORD_MESSAGES = 10
@@ -45,6 +46,7 @@ class _Write(msgspec.Struct, gc=False):
     code: int = 0
     message: str | None = None
     offset: int = -1
+    append_time: int = -1
     invalid_records: Sequence[int] = ()
 
 
@@ -120,12 +122,14 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
     for write, result in zip(writes, cast(m.ProduceResponse, reply.message).partitions, strict=True):
         if result.error:
             write.code, write.message = _error_code(write, result), result.message
-            if write.code == Code.INVALID_RECORD:
+            if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):
                 write.invalid_records = _invalid_records(result)
             elif write.code == Code.TOPIC_AUTHORIZATION_FAILED:
                 write.message = ""  # the same response as for a topic that does not exist
             continue
         write.offset = result.base_offset
+        if result.append_times:
+            write.append_time = result.append_times[0]
         if write.stream is not None:
             call.session.batch_order.acknowledged(write.stream, write.sequence)
     flexible = call.flexible
@@ -139,7 +143,7 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
             end = _SUCCESS_END[call.version]
             if write.message:
                 end = _result_end(call.version, write.message, write.invalid_records)
-            parts += _RESULT.pack(write.partition, write.code, write.offset), end
+            parts += _RESULT.pack(write.partition, write.code, write.offset, write.append_time), end
         parts.append(tags)
     parts += INT32.pack(call.throttle_ms()), tags
     return [b"".join(parts)] if acks else None
@@ -149,17 +153,19 @@ def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
     """Return the positions of the records that caused an error (KIP-467). A plugin may have set the details."""
     details = result.details or {}
     named = details.get("records") if result.error == e.KeyRequired.code else [details.get("record")]
+    if result.error == e.InvalidBatch.code:
+        named = details.get("timestamps", named)
     return [number for number in named or () if type(number) is int and 0 <= number < MAX_RECORDS_PER_BATCH]
 
 
 def _result_end(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
-    """Encode the log append time and log start offset (both -1), the record errors and the error message."""
+    """Encode the log start offset (always -1), the record errors and the error message."""
     if version < 8:
-        return b"\xff" * (8 if version < 5 else 16)
+        return b"\xff" * (0 if version < 5 else 8)
     flexible = version >= 9
     tags = b"\0" * flexible
     text, null = pack_string(message, flexible) + tags, pack_string(None, flexible) + tags
-    parts = [b"\xff" * 16, pack_length(len(invalid_records), flexible)]
+    parts = [b"\xff" * 8, pack_length(len(invalid_records), flexible)]
     for position, number in enumerate(invalid_records):
         parts += INT32.pack(number), text if position < _RECORD_MESSAGES else null
     return b"".join(parts) + text
@@ -174,6 +180,8 @@ def _error_code(write: _Write, result: m.ProduceResult) -> Code:
         return _RETRY
     if result.error == e.FencedProducer.code and "principal" in details:
         return Code.CLUSTER_AUTHORIZATION_FAILED
+    if result.error == e.InvalidBatch.code and "timestamps" in details:
+        return Code.INVALID_TIMESTAMP
     if result.error == e.CorruptBatch.code:
         try:
             check_batch(write.batch, 0, len(write.batch))

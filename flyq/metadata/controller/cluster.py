@@ -68,7 +68,7 @@ def _newest(epochs: dict[int, int]) -> dict[int, int]:
 
 def alter_cluster_configs(image: MetadataImage, index: int, command: AlterClusterConfigs) -> Decision:
     """Compare-and-set; a changed min.insync.replicas settles every partition that it concerns (M5)."""
-    configs = altered_configs(image.configs, command, "the cluster")
+    configs = altered_configs(image.configs, command, "the cluster", image.feature_level)
     if configs == image.configs:
         return (), Reply({"configs": configs})
     records: list[Record] = [ClusterConfigsChanged(configs)]

@@ -6,31 +6,38 @@ from collections.abc import Mapping
 
 from flyq.metadata.commands.commands import AlterClusterConfigs, AlterTopicConfigs
 from flyq.model.errors import InvalidConfig, MetadataConflict
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, split_kafka_only
+from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, RECORD_SETTINGS, is_storable, needed_level, split_kafka_only
 from flyq.model.nearest import did_you_mean
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config
 
 
 def altered_configs(
-    present: Mapping[str, str], command: AlterTopicConfigs | AlterClusterConfigs, whose: str, kafka_keys: bool = False
+    present: Mapping[str, str], command: AlterTopicConfigs | AlterClusterConfigs, whose: str, level: int
 ) -> dict[str, str]:
     """What `command` makes of `present`. Raises `InvalidConfig`, or `MetadataConflict` when it expected others."""
     for key, value in (command.expected or {}).items():
         if present.get(key) != value:
             raise MetadataConflict(f"{key} of {whose} is {present.get(key)!r} now, not {value!r}; read it again")
-    added = checked_configs(command.set, kafka_keys)
+    of_topic = isinstance(command, AlterTopicConfigs)
+    added = checked_configs(command.set, level, of_topic=of_topic)
     for key in command.remove:
-        if key not in present and key not in TOPIC_CONFIG_KEYS and not (kafka_keys and key in KAFKA_ONLY_KEYS):
+        known = key in TOPIC_CONFIG_KEYS or (of_topic and key in KAFKA_ONLY_KEYS)
+        if key not in present and not (known and is_storable(key, level, of_topic=of_topic)):
             raise InvalidConfig(f"unknown topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
     if both := sorted(set(added) & set(command.remove)):
         raise InvalidConfig(f"{both[0]} cannot be set and removed by one command")
     return {key: value for key, value in present.items() if key not in command.remove} | added
 
 
-def checked_configs(configs: Mapping[str, str], kafka_keys: bool = False) -> dict[str, str]:
-    """Canonical and sorted. `kafka_keys` also accepts Kafka-only keys. Raises `InvalidConfig`."""
+def checked_configs(configs: Mapping[str, str], level: int = 1, *, of_topic: bool = True) -> dict[str, str]:
+    """Return the canonical, sorted values of a topic or the cluster at a feature level. Raises `InvalidConfig`."""
     for key, value in configs.items():
         if not (value.isascii() and value.isprintable()):
             raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")
-    own, kafka_only = split_kafka_only(configs) if kafka_keys else (configs, {})
+    own, kafka_only = split_kafka_only(configs) if of_topic and level >= KAFKA_LEVEL else (configs, {})
+    own = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in own.items()}
+    for key, value in own.items():
+        if key in RECORD_SETTINGS and level < (needed := needed_level({key: value}, of_topic=of_topic)):
+            raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
     return dict(sorted((canonical_config(own) | kafka_only).items()))

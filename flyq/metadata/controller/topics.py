@@ -71,7 +71,7 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
     configs = dict(command.configs)
     allowed = (RESTORED_FROM, RESTORE_INCOMPLETE) if image.feature_level >= RESTORE_LEVEL else ()
     markers = {key: configs.pop(key) for key in allowed if key in configs}
-    return dict(sorted((checked_configs(configs, image.feature_level >= KAFKA_LEVEL) | markers).items()))
+    return dict(sorted((checked_configs(configs, image.feature_level) | markers).items()))
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
@@ -83,7 +83,7 @@ def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Deci
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
     """Compare-and-set; a changed min.insync.replicas settles every partition in the same command (M5)."""
     topic = _living(image, command.topic_id)
-    configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level >= KAFKA_LEVEL)
+    configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     if configs == topic.configs:
         return (), Reply({"configs": configs})
     records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]

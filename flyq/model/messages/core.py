@@ -275,11 +275,13 @@ class ProduceRequest(Message):
 
 class ProduceResult(PartitionResult):
     """Offset of the first record, and of the record behind the last. `offsets`: of each batch's first record, when the
-    batches do not follow one another because some were in the log before (P3)."""
+    batches do not follow one another because some were in the log before (P3). `append_times`: of each batch, with
+    `message.timestamp.type=LogAppendTime`; -1 if unknown."""
 
     base_offset: int = -1
     next_offset: int = -1
     offsets: list[int] = field(default_factory=list)
+    append_times: list[int] = field(default_factory=list)
 
 
 class ProduceResponse(Message):

@@ -134,6 +134,7 @@ class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
     next_offset: int = NONE
     error: FlyqError | None = None
     offsets: tuple[int, ...] = ()
+    has_duplicates: bool = False
 
 
 def _same_round(one: PartitionAck, other: PartitionAck) -> bool:

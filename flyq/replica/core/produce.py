@@ -115,7 +115,7 @@ class Produce:
             verdicts = log.check_sequences(queued.batches, self._shared.may_evict_producers)
             known = None if verdicts is None else repeated(queued.batches, verdicts)
             if known is not None and not known.fresh:
-                self._wait(queued, known.end, *known.places(NONE))
+                self._wait(queued, known.end, *known.places(NONE), duplicates=True)
                 return False
             data, batches = (queued.data, queued.batches) if known is None else known.cut_out(queued.data)
             result = log.append(data, batches, self._leader_epoch, now.wall_ms)
@@ -142,15 +142,24 @@ class Produce:
         if known is None:
             self._wait(queued, result.next_offset, result.base_offset, result.next_offset)
         else:
-            self._wait(queued, max(known.end, result.next_offset), *known.places(result.base_offset))
+            self._wait(queued, max(known.end, result.next_offset), *known.places(result.base_offset), duplicates=True)
         return True
 
     def _refuse(self, queued: _Queued, error: FlyqError) -> None:
         self._store.out.answers.append(WriteOutcome(queued.request, error=error))
 
-    def _wait(self, queued: _Queued, end: int, base: int, following: int, offsets: tuple[int, ...] = ()) -> None:
+    def _wait(
+        self,
+        queued: _Queued,
+        end: int,
+        base: int,
+        following: int,
+        offsets: tuple[int, ...] = (),
+        *,
+        duplicates: bool = False,
+    ) -> None:
         """Answer once everything below `end` is acknowledged."""
-        answer = WriteOutcome(queued.request, base, following, None, offsets)
+        answer = WriteOutcome(queued.request, base, following, None, offsets, duplicates)
         if queued.acks == ACKS_NONE:
             self._store.out.answers.append(answer)
             return

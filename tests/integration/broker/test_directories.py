@@ -99,6 +99,7 @@ RANGES = {
     **dict.fromkeys(("segment.ms", "index.interval.ms", "flush.ms"), (1, 10**15)),
     **dict.fromkeys(("min.compaction.lag.ms", "delete.retention.ms", "file.delete.delay.ms"), (0, 10**15)),
     **dict.fromkeys(("retention.bytes", "retention.ms", "max.compaction.lag.ms"), (0, 10**18)),
+    **dict.fromkeys(("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"), (0, 2**63 - 1)),
 }
 
 
@@ -109,6 +110,7 @@ def test_every_numeric_setting_has_a_range() -> None:
 @pytest.mark.parametrize("end", [0, 1], ids=["minimum", "maximum"])
 async def test_settings_at_their_limits(data: Path, end: int, caplog: pytest.LogCaptureFixture) -> None:
     common = {key: str(values[end]) for key, values in RANGES.items()}
+    common["message.timestamp.type"] = "CreateTime" if end else "LogAppendTime"  # limits of 0 refuse all others
     common["cleanup.policy"] = "compact,delete"
     common["index.secondary"] = "key," + "header:../".ljust(MAX_FIELD_TEXT, "h")
     topics = {

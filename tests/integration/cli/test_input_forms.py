@@ -86,8 +86,8 @@ def test_the_broker_normalizes_configuration(address: str, topic: str) -> None:
             client.admin.alter_cluster_configs(ambiguous)
         with pytest.raises(InvalidConfig, match="ambiguous"):
             client.admin.create_topics({topic + "-new": {"configs": ambiguous}})
-        with pytest.raises(InvalidConfig, match="the producer sets compression"):
-            client.admin.alter_configs(topic, {"compression.type": "producer"})
+        with pytest.raises(InvalidConfig, match="no tiered storage"):
+            client.admin.alter_configs(topic, {"remote.storage.enable": "false"})
 
 
 def test_group_configuration_accepts_durations(flyq: Flyq, address: str, topic: str) -> None:

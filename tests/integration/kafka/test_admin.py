@@ -67,7 +67,7 @@ async def test_each_topic_is_created_or_refused_on_its_own(raw: RawClient) -> No
         (t.NewTopic("b", 1, 0), 38),
         (t.NewTopic("c", 1, 2), 38),
         (t.NewTopic("d", assignments=[t.ReplicaAssignment(0, [77])]), 39),
-        (t.NewTopic("e", configs=[t.NewConfig("message.timestamp.type", "LogAppendTime")]), 40),
+        (t.NewTopic("e", configs=[t.NewConfig("remote.storage.enable", "true")]), 40),
         (t.NewTopic("f", configs=[t.NewConfig("retention.ms")]), 40),
         (t.NewTopic("twice"), 42),
         (t.NewTopic("good", configs=[t.NewConfig("preallocate", "true")]), 0),
@@ -108,7 +108,7 @@ async def test_topic_configs(raw: RawClient) -> None:
     assert await alter(raw, TOPIC, "t", ("validators", 2, "key-required"), ("preallocate", 0, "true")) == 0
     assert await alter(raw, TOPIC, "t", ("cleanup.policy", 2, "compact")) == 0
     assert await alter(raw, TOPIC, "t", ("cleanup.policy", 3, "delete")) == 0
-    for change in (("retention.ms", 2, "1"), ("compression.type", 0, "gzip"), ("unknown", 0, "1")):
+    for change in (("retention.ms", 2, "1"), ("compression.type", 0, "brotli"), ("unknown", 0, "1")):
         assert await alter(raw, TOPIC, "t", change) == 40
     shown = await values(raw, TOPIC, "t")
     assert (shown["cleanup.policy"], shown["max.compaction.lag.ms"]) == ("compact", str(2**63 - 1))

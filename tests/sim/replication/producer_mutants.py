@@ -178,11 +178,13 @@ def p3_copies_are_answered_at_once() -> Patches:
     """P3, L6: the answer to a copy does not wait for the high watermark."""
     wait = Produce._wait
 
-    def at_once(self: Produce, queued: Any, end: int, base: int, following: int, offsets: Any = ()) -> None:
+    def at_once(
+        self: Produce, queued: Any, end: int, base: int, following: int, offsets: Any = (), **flags: bool
+    ) -> None:
         if end < self._store.log.log_end_offset or base < self._store.log.log_end_offset - 5:
             self._store.out.answers.append(WriteOutcome(queued.request, base, following, offsets=offsets))
         else:
-            wait(self, queued, end, base, following, offsets)
+            wait(self, queued, end, base, following, offsets, **flags)
 
     yield Produce, "_wait", at_once
 

@@ -36,8 +36,9 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
-from flyq.model.feature_levels import DATA_LOSS_LEVEL
+from flyq.model.feature_levels import DATA_LOSS_LEVEL, RECORD_SETTINGS_LEVEL
 from flyq.model.ids import PartitionId
+from flyq.model.kafka_topic_config import RECORD_SETTINGS, needed_level
 from flyq.model.messages.cluster import (
     AcknowledgeLossRequest,
     AlterConfigsRequest,
@@ -159,9 +160,14 @@ class ClusterController:
         check_strategies(configs)
         if not wanted.set_configs and not wanted.remove_configs:
             raise InvalidConfig("no cluster-wide configuration change was given")
-        command = AlterClusterConfigs(configs, list(wanted.remove_configs), wanted.expected)
-        told: dict[str, Any] = self._proposer.try_out(command)
+        active, needed = self._context.image().feature_level, needed_level(configs, of_topic=False)
+        level = SetFeatureLevel(needed) if active < needed else None
+        unknown = RECORD_SETTINGS if active < RECORD_SETTINGS_LEVEL else ()
+        removed = [key for key in wanted.remove_configs if key not in unknown]
+        command = AlterClusterConfigs(configs, removed, wanted.expected)
+        told: dict[str, Any] = self._proposer.try_out(command, after=level)
         if not wanted.validate_only:
+            await self._proposer.raise_level(needed, deadline)
             told = await self._proposer.propose(command, wanted.timeout_ms)
             left = max(0.0, deadline - asyncio.get_running_loop().time())
             await self._partitions.wait_applied(left)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, cast
 
+from msgspec.structs import asdict
+
 from flyq.broker.services.admin.topics import TopicController
 from flyq.broker.services.context import Batches, ClusterContext, LogContext
 from flyq.broker.services.partition_errors import explained
@@ -14,6 +16,7 @@ from flyq.model.errors import FlyqError, InvalidBatch, InvalidRequest, NotReady,
 from flyq.model.feature_levels import RESTORE_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages import backup as b
+from flyq.model.messages.kafka_admin import KafkaNewTopic
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 from flyq.records.header import NO_PRODUCER, check_batch, parse_header, stamp_producer
@@ -48,11 +51,12 @@ class RestoreTopicHandler:
         if existing is not None and existing.configs.get(RESTORED_FROM) == message.backup_id:
             return existing.topic_id
         self._proposer.try_out(SetFeatureLevel(max(RESTORE_LEVEL, image.feature_level)))
+        topic = KafkaNewTopic(**asdict(message.topic))  # a backup includes the keys that only Kafka has
         if message.validate_only:
-            return (await self._topics.create(message.topic, deadline, dry_run=True)).topic_id
+            return (await self._topics.create(topic, deadline, dry_run=True)).topic_id
         await self._proposer.raise_level(RESTORE_LEVEL, deadline)
         markers = {RESTORED_FROM: message.backup_id, RESTORE_INCOMPLETE: "true"}
-        return (await self._topics.create(message.topic, deadline, markers=markers)).topic_id
+        return (await self._topics.create(topic, deadline, markers=markers)).topic_id
 
 
 class RestoreRecordsHandler:

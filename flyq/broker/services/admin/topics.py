@@ -36,7 +36,7 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.feature_levels import KAFKA_LEVEL
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, split_kafka_only
+from flyq.model.kafka_topic_config import is_storable, needed_level, split_kafka_only
 from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.core import (
     AlterTopicsRequest,
@@ -239,9 +239,8 @@ class TopicController:
         check_strategies(configs, count)
         commands: list[Command] = []
         if wanted.set_configs or wanted.remove_configs:
-            # Below their feature level, Kafka-only keys are neither set nor known.
-            unknown = KAFKA_ONLY_KEYS if self._context.image().feature_level < KAFKA_LEVEL else ()
-            removed = [key for key in wanted.remove_configs if key not in unknown]
+            # Below its feature level, a key is neither set nor known.
+            removed = [key for key in wanted.remove_configs if is_storable(key, self._context.image().feature_level)]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
         if not commands and not wanted.partitions:
             raise InvalidRequest(f"nothing to change for topic {wanted.name!r}")
@@ -269,8 +268,7 @@ class TopicController:
     def _missing_level(
         self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
     ) -> SetFeatureLevel | None:
-        if replicas or not KAFKA_ONLY_KEYS.keys().isdisjoint(configs):
-            level = max(level, KAFKA_LEVEL)
+        level = max(level, needed_level(configs), KAFKA_LEVEL if replicas else 1)
         return SetFeatureLevel(level) if self._context.image().feature_level < level else None
 
     async def _changeable(self, name: str, deadline: float) -> TopicState:

@@ -9,6 +9,7 @@ import pytest
 
 from flyq.metadata.commands.commands import (
     AddPartitions,
+    AlterClusterConfigs,
     AlterTopicConfigs,
     BrokerEndpoint,
     Command,
@@ -153,6 +154,31 @@ def test_names_with_two_underscores_are_refused_below_level_6_as_in_older_versio
     cluster.do(DeleteTopic(cluster.create("__mine").topic_id))
     for name in "__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata":
         cluster.refused(CreateTopic(name, 1, 1), InternalTopic, "reserved")
+
+
+@pytest.mark.parametrize("level", [4, 5, 6])
+def test_record_settings_are_refused_below_level_6_as_in_older_versions(level: int) -> None:
+    cluster = Cluster(0)
+    cluster.do(msgspec.structs.replace(register(0), level=6))
+    cluster.do(SetFeatureLevel(level))
+    topic_id = cluster.create().topic_id
+    for key, default, other in (
+        ("compression.type", "producer", "lz4"),
+        ("message.timestamp.type", "CreateTime", "LogAppendTime"),
+        ("message.timestamp.before.max.ms", str(2**63 - 1), "5"),
+        ("message.timestamp.after.max.ms", str(2**63 - 1), "5"),
+    ):
+        for needed, command in (
+            (5, AlterTopicConfigs(topic_id, remove=[key])),
+            (5, AlterTopicConfigs(topic_id, {key: default})),
+            (6, AlterTopicConfigs(topic_id, {key: other})),
+            (6, CreateTopic(key, 1, 1, {key: other})),
+            (6, AlterClusterConfigs(remove=[key])),
+            (6, AlterClusterConfigs({key: default})),
+        ):
+            assert cluster.reply(command).ok == (level >= needed), command
+        if level == 5:
+            assert cluster.image.topic("orders").configs[key] == default
 
 
 def test_without_brokers_no_topic() -> None:
