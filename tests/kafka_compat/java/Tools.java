@@ -50,11 +50,29 @@ class Tools extends Scenario {
         tool("describe broker", CONFIGS, "--describe --broker 1");
         tool("describe group configs", CONFIGS, "--describe --group @classic");
         tool("describe quotas", CONFIGS, "--describe --client @c");
+        quotasAndUsers();
         tool("elect leader", "LeaderElectionCommand", "--election-type preferred --topic @t --partition 0");
         tool("list reassignments", "reassign.ReassignPartitionsCommand", "--list");
         tool("delete", TOPICS, "--delete --topic @t");
         tool("list deleted", TOPICS, "--list --topic @t");
         System.exit(0);
+    }
+
+    static void quotasAndUsers() throws Exception {
+        for (String entity : List.of("--user @u", "--user-defaults", "--client @c", "--user @u --client-defaults")) {
+            String name = entity.replaceAll("--| @.", "");
+            tool("set quota of " + name, CONFIGS, "--alter --add-config producer_byte_rate=1000000000 " + entity);
+            tool("describe quota of " + name, CONFIGS, "--describe " + entity);
+            tool("delete quota of " + name, CONFIGS, "--alter --delete-config producer_byte_rate " + entity);
+        }
+        tool("fractional quota", CONFIGS, "--alter --user @u --add-config consumer_byte_rate=2048.5");
+        String sha256 = "SCRAM-SHA-256=[password=secret]", sha512 = "SCRAM-SHA-512=[iterations=8192,password=secret]";
+        tool("set both passwords", CONFIGS, "--alter --user @u --add-config " + sha256 + "," + sha512);
+        tool("set SHA-512 password", CONFIGS, "--alter --user @u --add-config " + sha512);
+        tool("set SHA-256 password", CONFIGS, "--alter --user @u --add-config " + sha256);
+        tool("delete SHA-256 password", CONFIGS, "--alter --user @u --delete-config SCRAM-SHA-256");
+        tool("delete it again", CONFIGS, "--alter --user @u --delete-config SCRAM-SHA-256");
+        tool("describe user", CONFIGS, "--describe --user @u");
     }
 
     /** Returns a tool's output. "@" in the options stands for the prefix. */
