@@ -7,9 +7,11 @@ process may retain up to twice that size after a peak.
 
 from __future__ import annotations
 
+import ctypes
 import mmap
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 
 _SIZE = 31 * 1024 * 1024
 _done = False
@@ -21,6 +23,19 @@ def reuse_freed_memory() -> None:
     if not _done:
         _done = True
         bytes(_SIZE)  # zero pages of the system, none of which is touched
+
+
+def release_freed_memory() -> None:
+    """Return to the system what glibc retains for reuse. Does nothing with another C library."""
+    _malloc_trim()(0)
+
+
+@cache
+def _malloc_trim() -> Callable[[int], object]:
+    try:
+        return ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_size_t)(("malloc_trim", ctypes.CDLL(None)))
+    except (AttributeError, OSError):
+        return lambda _: None
 
 
 @contextmanager

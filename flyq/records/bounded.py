@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from flyq.host.allocator import scratch_memory
+from flyq.host.allocator import release_freed_memory, scratch_memory
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_DECOMPRESSED_BYTES, MEDIUM_BODY_BYTES, SMALL_BODY_BYTES
@@ -44,6 +44,8 @@ def open_body(batch: Buffer, header: BatchHeader) -> Iterator[Buffer]:
     for share, limit in ((budget.MEDIUM, MEDIUM_BODY_BYTES), (budget.LARGE, MAX_DECOMPRESSED_BYTES)):
         if least <= limit:
             with budget.hold(share), scratch_memory(limit) as target:
+                if share is budget.LARGE and not 0 < least <= 4 * MEDIUM_BODY_BYTES:
+                    release_freed_memory()
                 if (size := module.decompress_into(codec, stored, target)) is not None:
                     yield target[:size]
                     return
