@@ -21,7 +21,7 @@ PAGE_BYTES = 4 * MIB
 """The JSON of one page; one record may be more."""
 _DECODED_BYTES = 8 * MIB
 """One call returns after decoding this much, so that it does not keep the memory budget for long."""
-_MAX_HEADER_BYTES = 4 * MIB
+_MAX_HEADER_BYTES = MIB
 
 
 class Filter(NamedTuple):

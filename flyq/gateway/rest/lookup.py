@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from aiohttp import web
@@ -13,20 +14,22 @@ from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import document, json_size
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
-from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
+from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest, LookupResponse
 from flyq.protocol import apis
 from flyq.records import budget
 from flyq.records.header import ALL_FORMATS, iter_headers
-from flyq.records.slices import open_slices
+from flyq.records.message import StoredRecord
+from flyq.records.slices import open_slices, whole
 
 _SECONDS = 2.0
 """Then the page is given as it is, with a cursor."""
 _PAGE_BYTES = 8 * MIB
 """The JSON of one page; one record may be more."""
-_FIELD_BYTES = 4 * MIB
-"""A longer key or value is truncated if it is also longer than its whole compressed batch."""
+_CUT_BYTES = MIB
+"""What remains of each field of a compressed record that alone would exceed a page."""
+_CONTROL = bytes(range(32))
 _AT_ONCE = 4
 
 
@@ -135,9 +138,23 @@ def _take(offsets: list[int], payload: Buffer, room: int) -> tuple[list[dict[str
             continue
         with open_slices(memoryview(payload)[at : at + header.size], header) as slices:
             for record in slices.records_at(wanted):
-                found.append(document(record, max(_FIELD_BYTES, header.size)))
+                found.append(
+                    document(record, _CUT_BYTES if header.codec and _exceeds_page(record) else MAX_BATCH_BYTES)
+                )
                 if (room := room - json_size(found[-1])) <= 0:
                     return found, room
             if (decoded := decoded + slices.size) >= _PAGE_BYTES:
                 break
     return found, room
+
+
+def _exceeds_page(record: StoredRecord) -> bool:
+    """Estimate the size of the JSON, in which a control character takes six bytes."""
+    room = _PAGE_BYTES
+    headers = (field for name, value in record.headers for field in (name.encode(), value))
+    for field in chain((record.key, record.value), headers):
+        data = whole(field or b"")
+        if len(data) > room:
+            return True
+        room -= 100 + 6 * len(data) - 5 * len(bytes(data).translate(None, _CONTROL))
+    return room < 0

@@ -47,11 +47,7 @@ def fetch(call: Call, reader: Reader) -> Result:
     if min_bytes <= 0 or max_wait_ms < 0 or any(topic.error for topic in topics):
         max_wait_ms = 0
     request = m.FetchRequest(wanted, max_wait_ms, max(min_bytes, 0), max(max_bytes, 1), formats=(MAGIC_KAFKA,))
-    try:
-        result = call.execute(request)
-    except e.BrokerBusy:  # over quota: Kafka sends an empty response
-        return [encode(t.FetchResponse(call.throttle_ms()), call.version, call.flexible)]
-    return when_replied(result, partial(_respond, call, topics))
+    return when_replied(call.execute(request), partial(_respond, call, topics))
 
 
 def _read_topic(call: Call, reader: Reader) -> _Topic:

@@ -244,3 +244,9 @@ def test_filters() -> None:
         ({"header": "empty"}, True), ({"header": "empty="}, False), ({"header": "other"}, False),
     ):  # fmt: skip
         assert Filter.of(query).fits(record) is fits, query
+
+
+@pytest.mark.parametrize(("byte", "codec", "cut"), [(b"x", 2, False), (b"\0", 0, False), (b"\0", 2, True)])
+def test_a_lookup_truncates_only_a_compressed_record_that_exceeds_a_page(byte: bytes, codec: int, cut: bool) -> None:
+    (found,), _ = lookup._take([0], encode_batch([1], None, [byte * 2 * MIB], codec=codec), 1)
+    assert (len(found["value"]), "cut" in found) == (MIB if cut else 2 * MIB, cut)

@@ -13,7 +13,7 @@ from flyq.records.reader import read_records
 from tests.integration.broker.test_memory import attackable
 from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch
 
-BODY = 64 * MIB
+BODY = 40 * MIB
 CONFIGS = {"cleanup.policy": "compact", "index.secondary": "key", "validators": "utf8-keys", "segment.bytes": "4096",
            "retention.ms": "-1"}  # fmt: skip
 
