@@ -292,7 +292,8 @@ async def test_creation_and_connection_quotas(secured: Secured) -> None:
     for name, code in (("a", 0), ("b", 44)):
         assert (await raw.call(topics.CreateTopicsRequest([topics.NewTopic(name, 2)]))).topics[0].error_code == code
     assert (await raw.call(topics.CreatePartitionsRequest([topics.NewPartitions(NAME, 3)]))).results[0].error_code == 44
-    assert [(await raw.call(produce.InitProducerIdRequest())).producer_id >= 0 for _ in range(2)] == [True, False]
+    issued = [await raw.call(produce.InitProducerIdRequest()) for _ in range(2)]
+    assert [(one.producer_id >= 0, one.error_code) for one in issued] == [(True, 0), (False, 14)]  # clients retry it
     async with raw_client(secured.address) as second:
         with pytest.raises((EOFError, ConnectionError)):
             await log_in(second)
