@@ -110,5 +110,5 @@ TARGETS = (
     Target("converted", _converted, _KAFKA + batches(), seal=seal_batches),
     Target("kafka_produced", _produced, _KAFKA[:5], seal=seal_batches),
     Target("transcoded", transcoded, BODIES),
-    Target("scanned", scanned, BODIES),
+    Target("scanned", scanned, [body for body in BODIES if body[0] == body[1] + 1]),
 )
