@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from unittest.mock import patch
+
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_HEADERS_PER_RECORD, MIB
-from flyq.records import kafka_body, kafka_compression
+from flyq.records import kafka_body, kafka_compression, slices
 from flyq.records.body import decode_body, encode_body
 from flyq.records.compression import plain_size
 from flyq.records.conversion import convert
-from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, check_batch, parse_header
+from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, check_batch, parse_header
 from flyq.records.reader import decode_columns, decode_records, read_records
 from flyq.records.record_check import python_scan
 from flyq.records.rewrite import thin_batch
@@ -99,6 +102,23 @@ def scanned(data: bytes) -> None:
     assert not found.sequential or columns == kafka_body.decode_body(body, count, count - 1)
 
 
+def sliced(data: bytes) -> None:
+    """The input is as for `transcoded`. However a body is sliced, it gives the same records or is refused."""
+    if len(data) < 2 or not data[0]:
+        return
+    magic = MAGIC if data[2:3] == b"\x85" else MAGIC_KAFKA
+    header = BatchHeader(0, 0, 0, magic, 0, 0, data[1], 0, 0, -1, -1, -1, data[0])
+
+    def records(**limits: int) -> list[tuple[object, ...]] | None:
+        with patch.multiple(slices, **limits), suppress(CorruptBatch):
+            found = slices.Slices(header, exact(data[2:])).records()
+            return [(r.offset, r.timestamp, r.key, r.value, tuple(r.headers)) for r in found]
+        return None
+
+    whole = records(SLICE_BYTES=MIB)
+    assert whole == records(SLICE_BYTES=1) == records(SLICE_RECORDS=2) == records(SLICE_BYTES=1, SMALL_BODY_BYTES=0)
+
+
 _KAFKA = [bytes(convert(batch, parse_header(batch), MAGIC_KAFKA)[0].data) for batch in batches()]
 BODIES = [
     bytes([header.record_count, header.last_offset_delta]) + batch[HEADER_SIZE : header.size]
@@ -110,5 +130,6 @@ TARGETS = (
     Target("converted", _converted, _KAFKA + batches(), seal=seal_batches),
     Target("kafka_produced", _produced, _KAFKA[:5], seal=seal_batches),
     Target("transcoded", transcoded, BODIES),
+    Target("sliced", sliced, BODIES),
     Target("scanned", scanned, [body for body in BODIES if body[0] == body[1] + 1]),
 )
