@@ -43,8 +43,6 @@ _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECAS
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
 """A connection on which nothing came for that long is asked, and closed when it is silent for as long again."""
-_LAST_HEARTBEAT = 1
-"""The correlation id of the heartbeat before closing. Others have 0."""
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]
@@ -78,7 +76,7 @@ class ClientConnection(FrameConnection):
         self._received_before_heartbeat: float | None = None
         self._lost: FlyqError | None = None
         self._sent_unacknowledged = False
-        self._confirmed: asyncio.Future[None] = loop.create_future()
+        self._echoes: dict[int, asyncio.Future[None]] = {}
         self.throttled_until = 0.0
         """The broker wants no further requests before (the loop's clock): a quota is used up."""
         self.on_refusal: Callable[[FlyqError], None] | None = None
@@ -174,6 +172,19 @@ class ClientConnection(FrameConnection):
         if self._lost is not None:
             raise self._lost
 
+    async def wait_until_read(self) -> None:
+        """Wait until the broker has read the requests without a response, or the connection is closed."""
+        if self.is_closing:
+            return
+        if self._sent_unacknowledged:
+            self._sent_unacknowledged = False
+            correlation_id = next(self._ids) & 0xFFFFFFFF
+            self._echoes[correlation_id] = self._loop.create_future()
+            self.send_frame(Kind.HEARTBEAT, 0, 0, correlation_id, b"")
+        if self._echoes:
+            newest = next(reversed(self._echoes.values()))
+            await asyncio.wait((newest, self.closed), return_when=asyncio.FIRST_COMPLETED)
+
     @property
     def is_closing(self) -> bool:
         """Is it broken, or being closed? Nothing is sent any more."""
@@ -198,9 +209,7 @@ class ClientConnection(FrameConnection):
     async def aclose(self) -> None:
         """Close once the broker has read all requests without a response: a reset would discard the rest."""
         self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by the client")
-        if self._sent_unacknowledged and not self.is_closing:
-            self.send_frame(Kind.HEARTBEAT, 0, 0, _LAST_HEARTBEAT, b"")
-            await asyncio.wait((self._confirmed, self.closed), return_when=asyncio.FIRST_COMPLETED)
+        await self.wait_until_read()
         self.close()
         await self.closed
 
@@ -221,8 +230,8 @@ class ClientConnection(FrameConnection):
     def _answer(self, frame: Frame) -> None:
         header = frame.header
         if header.kind == Kind.HEARTBEAT:
-            if header.correlation_id == _LAST_HEARTBEAT and not self._confirmed.done():
-                self._confirmed.set_result(None)
+            if (echo := self._echoes.pop(header.correlation_id, None)) is not None:
+                echo.set_result(None)
             return
         call = self._calls.pop(header.correlation_id, None)
         if call is None:

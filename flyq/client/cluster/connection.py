@@ -51,6 +51,10 @@ class Connection(Protocol):
         """Wait until the socket accepts more data."""
         ...
 
+    async def wait_until_read(self) -> None:
+        """Wait until the broker has read the requests without a response, or the connection is closed."""
+        ...
+
     async def aclose(self) -> None:
         """Close the connection. In-flight requests fail with `ConnectionLost`."""
         ...

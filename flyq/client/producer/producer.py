@@ -600,6 +600,7 @@ class Producer(Generic[K, V]):
                 batches = self._machine.skip_linger(self._time())
                 self._sender.pump_if_due()
                 await wait_all(batches)
+                await self._sender.wait_until_read()
         except TimeoutError:
             raise DeliveryTimeout(
                 f"flush timed out with {self._machine.buffered} bytes undelivered after {timeout_ms} ms"

@@ -91,6 +91,7 @@ class Sender:
         self._failover = Failover(cluster.watch, machine, self._report, self._resume)
         self._requests_by_broker: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
+        self._unacknowledged: dict[int, Connection] = {}
         self._loop = asyncio.get_running_loop()
         self._soon: asyncio.Handle | None = None
         self._timer: asyncio.Handle | None = None
@@ -128,6 +129,11 @@ class Sender:
         """Send at once what is to be sent now, without a turn of the loop."""
         if self._machine.wake_at <= self._loop.time() and not self._stopped:
             self._pump()
+
+    async def wait_until_read(self) -> None:
+        """Wait until the brokers have read the writes with acks=0. A quota can keep them in the socket for long."""
+        for connection in list(self._unacknowledged.values()):
+            await connection.wait_until_read()
 
     def stop(self, error: FlyqError) -> None:
         """Send nothing more; all that is not done fails."""
@@ -330,6 +336,7 @@ class Sender:
         answer = connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0)
         broker_requests.in_flight += 1
         if self._acks == 0:
+            self._unacknowledged[request.broker] = connection
             drained = self._cluster.spawn(connection.drain(), "flyq-drain")
             drained.add_done_callback(functools.partial(self._sent, broker_requests, request))
             return

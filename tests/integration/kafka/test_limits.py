@@ -13,6 +13,7 @@ from msgspec.structs import replace
 import flyq
 from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
 from flyq.kafka.tables.metadata import MetadataRequest
+from flyq.model.errors import DeliveryTimeout
 from flyq.model.limits import KIB, MIB
 from tests.support.kafka import kafka_broker, raw_client
 from tests.support.kafka_requests import batch, produce_request, produced
@@ -182,3 +183,16 @@ async def test_an_instance_with_an_old_password_does_not_keep_out_the_right_one(
         await rig.broker.stop()
         with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
             await attempt
+
+
+async def test_flush_waits_until_a_throttled_write_without_acknowledgement_is_read(rig) -> None:
+    await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})
+    login = {"user": "app", "password": PASSWORD}
+    async with flyq.connect(rig.broker.address, **login) as client, client.producer(acks=0) as producer:
+        for value in (bytes(MIB), b"a"):
+            await producer.send_and_wait("t", value)
+        with pytest.raises(DeliveryTimeout):
+            await producer.flush(100)
+        await rig.client.admin.alter_quota("User:app", {}, ["bytes_in_per_second"])
+        await producer.flush()
+    assert await rig.stored(2) == [bytes(MIB), b"a"]
