@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 import secrets
 import shutil
 import subprocess
@@ -21,6 +22,7 @@ from bench.systems.programs import cached, maven_jars, need_program, run
 from tests.kafka_compat.results import HERE, Results, parse_results
 
 TIMEOUT = 300
+QUIX_VERSION = "3.28.1"
 RAW = ("data", "groups", "admin")
 
 
@@ -30,7 +32,7 @@ class ScenarioFailed(Exception):
 
 def build(language: str, *command: str) -> Path:
     """Run a build command in a copy of a source directory, unless its result is cached."""
-    sources = b"".join(path.read_bytes() for path in sorted((HERE / language).glob("*.*")))
+    sources = b"".join(path.read_bytes() for path in sorted((HERE / language).rglob("*.*")))
 
     def fetch(directory: Path) -> None:
         shutil.copytree(HERE / language, directory, dirs_exist_ok=True)
@@ -45,20 +47,37 @@ def python(module: str) -> list[str]:
 
 def java(main: str) -> list[str]:
     compiler, runtime = (need_program(name, "openjdk-17-jdk-headless") for name in ("javac", "java"))
-    jars = ":".join(f"{maven_jars('org.apache.kafka', name, VERSION)}/*" for name in ("kafka-tools", "kafka-streams"))
+    artifacts = ("kafka-tools", "kafka-streams", "connect-runtime")
+    jars = ":".join(f"{maven_jars('org.apache.kafka', name, VERSION)}/*" for name in artifacts)
     options = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
     sources = [path.name for path in HERE.glob("java/*.java")]
     classes = build("java", compiler, *(f"-J{option}" for option in options), "-proc:none", "-cp", jars, *sources)
     return [runtime, *options, "-cp", f"{classes}:{jars}", main]
 
 
-def go() -> list[str]:
-    return [str(build("go", need_program("go", "golang-go"), "build", "-o", "scenario") / "scenario")]
+def go(program: str) -> list[str]:
+    return [str(build("go", need_program("go", "golang-go"), "build", "-o", "bin/", "./...") / "bin" / program)]
 
 
-def node() -> list[str]:
+def node(script: str) -> list[str]:
     runtime, npm = need_program("node", "nodejs"), need_program("npm", "npm")
-    return [runtime, str(build("node", npm, "install", "--ignore-scripts", "--no-audit") / "scenario.mjs")]
+    return [runtime, str(build("node", npm, "install", "--ignore-scripts", "--no-audit") / script)]
+
+
+def quix() -> list[str]:
+    """Quix Streams pins its own confluent-kafka, so it gets a virtual environment."""
+
+    def fetch(directory: Path) -> None:
+        run([sys.executable, "-m", "venv", str(directory)], directory)
+        run([str(directory / "bin/python"), "-m", "pip", "install", f"quixstreams=={QUIX_VERSION}"], directory)
+
+    return [str(cached(f"quixstreams-{QUIX_VERSION}", fetch) / "bin/python"), *python("python.with_quix")[1:]]
+
+
+def compacted() -> list[str]:
+    readers = {client: [*python("python.read"), client] for client in ("confluent-kafka", "aiokafka", "kafka-python")}
+    readers |= {"java-client": java("Read"), "franz-go": go("read"), "kafkajs": node("read.mjs")}
+    return [*python("python.compacted"), json.dumps(readers)]
 
 
 SCENARIOS: dict[str, Callable[[], list[str]]] = {
@@ -69,8 +88,11 @@ SCENARIOS: dict[str, Callable[[], list[str]]] = {
     "java-client": partial(java, "Client"),
     "java-tools": partial(java, "Tools"),
     "java-streams": partial(java, "Streams"),
-    "franz-go": go,
-    "kafkajs": node,
+    "java-connect": partial(java, "Connect"),
+    "franz-go": partial(go, "kafkacompat"),
+    "kafkajs": partial(node, "scenario.mjs"),
+    "quix-streams": quix,
+    "compacted": compacted,
 }
 """Each function builds a scenario and returns its command, or raises `Unavailable`."""
 

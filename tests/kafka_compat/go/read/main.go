@@ -1,0 +1,33 @@
+// franz-go as a reader for the `compacted` scenario.
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+func main() {
+	client, err := kgo.NewClient(kgo.SeedBrokers(os.Args[1]), kgo.ConsumeTopics(os.Args[2]))
+	if err != nil {
+		panic(err)
+	}
+	for {
+		fetches := client.PollFetches(context.Background())
+		if err := fetches.Err(); err != nil {
+			panic(err)
+		}
+		for _, record := range fetches.Records() {
+			size := len(record.Value)
+			if record.Value == nil {
+				size = -1
+			}
+			fmt.Println(record.Offset, string(record.Key), size)
+			if string(record.Key) == "end" {
+				return
+			}
+		}
+	}
+}

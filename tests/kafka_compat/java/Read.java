@@ -1,0 +1,18 @@
+import java.util.List;
+import org.apache.kafka.common.TopicPartition;
+
+/** The Java consumer as a reader for the `compacted` scenario. */
+class Read extends Scenario {
+    public static void main(String[] arguments) {
+        start(arguments);
+        try (var consumer = consumer()) {
+            consumer.assign(List.of(new TopicPartition(arguments[1], 0)));
+            while (true) {
+                for (var record : consumer.poll(POLL)) {
+                    RESULTS.println(record.offset() + " " + record.key() + " " + record.serializedValueSize());
+                    if (record.key().equals("end")) return;
+                }
+            }
+        }
+    }
+}

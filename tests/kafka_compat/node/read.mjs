@@ -1,0 +1,16 @@
+// KafkaJS as a reader for the `compacted` scenario.
+import kafkajs from "kafkajs";
+
+const [address, topic] = process.argv.slice(2);
+const kafka = new kafkajs.Kafka({ brokers: [address], logLevel: kafkajs.logLevel.NOTHING, connectionTimeout: 30000 });
+const consumer = kafka.consumer({ groupId: `${topic}-kafkajs`, maxWaitTimeInMs: 100 });
+await consumer.subscribe({ topic, fromBeginning: true });
+const lines = [];
+await new Promise((resolve) => consumer.run({
+  eachMessage: async ({ message: { offset, key, value } }) => {
+    lines.push(`${offset} ${key} ${value?.length ?? -1}\n`);
+    if (`${key}` === "end") resolve();
+  },
+}));
+await consumer.disconnect();
+process.stdout.write(lines.join(""), () => process.exit(0));
