@@ -20,6 +20,7 @@ READERS, ADDRESS, PREFIX = json.loads(sys.argv[1]), *sys.argv[2:]
 TOPIC, SETTINGS = PREFIX + "t", {"bootstrap.servers": ADDRESS}
 CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "1048576", "min.cleanable.dirty.ratio": "0.01"}
 READ_SECONDS = 60
+PER_PRODUCER = 1500
 Entry = tuple[int, str, int]
 
 
@@ -28,21 +29,22 @@ def entries() -> list[tuple[str, int]]:
     keys = [f"hot{n % 5}" if n % 25 >= 15 else f"first{n}" for n in range(2500)]
     keys += [f"hot{n % 5}" for n in range(2500)]
     keys += [f"second{n}" for n in range(100)]
+    for n in range(PER_PRODUCER - 1, len(keys), PER_PRODUCER):
+        keys[n] = f"final{n}"  # Kafka keeps a producer's last batch even if empty, and KafkaJS can stop there
     deleted = [(f"first{n}", -1) for n in range(10)]
     last = [(f"last{n}", 1000) for n in range(2400)]
     return [(key, 1000 + n % 7) for n, key in enumerate(keys)] + deleted + last + [("end", 1)]
 
 
 def fill() -> None:
-    """Use many idempotent producers, because compaction keeps the last batch of each, even without records."""
-    [created] = (admin := AdminClient(SETTINGS)).create_topics([NewTopic(TOPIC, 1, config=CONFIGS)]).values()
-    created.result()
-    del admin
+    """Use idempotent producers, whose last five batches FlyQ keeps even if they are empty."""
+    admin = AdminClient(SETTINGS)
+    admin.create_topics([NewTopic(TOPIC, 1, config=CONFIGS)])[TOPIC].result()
     written, errors = entries(), []
-    for start in range(0, len(written), 500):
-        codec = "gzip" if start % 2000 == 500 else "none"
+    for start in range(0, len(written), PER_PRODUCER):
+        codec = "gzip" if start == PER_PRODUCER else "none"
         producer = Producer(SETTINGS | {"enable.idempotence": True, "batch.num.messages": 5, "compression.type": codec})
-        for key, size in written[start : start + 500]:
+        for key, size in written[start : start + PER_PRODUCER]:
             value = None if size < 0 else bytes(size)
             producer.produce(TOPIC, value, key, headers={"h": "1"}, on_delivery=lambda error, _: errors.append(error))
         producer.flush()
