@@ -93,6 +93,7 @@ SCENARIOS: dict[str, Callable[[], list[str]]] = {
     "kafkajs": partial(node, "scenario.mjs"),
     "quix-streams": quix,
     "compacted": compacted,
+    "quotas": partial(python, "python.quotas"),
 }
 """Each function builds a scenario and returns its command, or raises `Unavailable`."""
 
