@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import cast
 
 from flyq.broker.groups.offsets_topic import topic_names
@@ -11,13 +12,14 @@ from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import AlterBrokerConfigs, SetFeatureLevel
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.broker_config import checked_broker_configs
+from flyq.model.errors import FlyqError
 from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
 from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages.core import Result
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
 
-_TIMEOUT_SECONDS = 30.0
+_ALTER_SECONDS, _LIST_SECONDS = 30.0, 1.0
 
 
 class BrokerConfigHandlers:
@@ -30,7 +32,8 @@ class BrokerConfigHandlers:
     async def alter(self, request: ServiceRequest) -> Reply:
         message = cast(kc.AlterBrokerConfigsRequest, request.message)
         values = checked_broker_configs(message.set_configs)
-        deadline = await self._refresh()
+        deadline = asyncio.get_running_loop().time() + _ALTER_SECONDS
+        await self._proposer.refresh(deadline)
         image = self._context.image()
         removed = [key for key in image.broker_configs.get(message.broker_id, ()) if key in message.remove_configs]
         # kafka-reassign-partitions always clears its throttles, which must not need a newer feature level.
@@ -44,13 +47,9 @@ class BrokerConfigHandlers:
 
     async def list_resources(self, request: ServiceRequest) -> Reply:
         kinds = cast(kc.ListConfigResourcesRequest, request.message).kinds
-        await self._refresh()
+        with suppress(FlyqError):  # without a quorum, the local metadata is listed
+            await self._proposer.refresh(asyncio.get_running_loop().time() + _LIST_SECONDS)
         return Reply(kc.ListConfigResourcesResponse({kind: _names(self._context.image(), kind) for kind in kinds}))
-
-    async def _refresh(self) -> float:
-        deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
-        await self._proposer.refresh(deadline)
-        return deadline
 
 
 def _names(image: MetadataImage, kind: ResourceKind) -> list[str]:
