@@ -65,10 +65,9 @@ async def test_throttles_are_set_read_and_cleared(raw):
 
 
 async def test_config_resources(raw):
-    for group in ("plain", "configured"):
-        commit = o.OffsetCommitRequest(group, topics=[o.CommitTopic("t", [o.CommitPartition(0, 0)])])
-        while codes((await raw.call(commit)).topics[0].partitions)[0] in (14, 15, 16):
-            pass
+    commit = o.OffsetCommitRequest("plain", topics=[o.CommitTopic("t", [o.CommitPartition(0, 0)])])
+    while codes((await raw.call(commit)).topics[0].partitions)[0] in (14, 15, 16):
+        pass
     assert await alter(raw, GROUP, "configured", ("consumer.session.timeout.ms", 0, "50000")) == 0
     everything = {(TOPIC, "t"), (TOPIC, "__consumer_offsets"), (BROKER, "1"), (GROUP, "configured")}
     for types, expected in (([], everything), ([BROKER, BROKER_LOGGER, CLIENT_METRICS], {(BROKER, "1")})):

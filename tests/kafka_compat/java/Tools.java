@@ -1,5 +1,6 @@
 import java.io.*;
 import java.lang.reflect.InvocationTargetException;
+import java.nio.file.*;
 import java.util.*;
 import java.util.regex.*;
 import org.apache.kafka.common.utils.internals.Exit;
@@ -8,6 +9,7 @@ import org.apache.kafka.common.utils.internals.Exit;
 class Tools extends Scenario {
     static final String TOPICS = "TopicCommand", CONFIGS = "ConfigCommand";
     static final String GROUPS = "consumer.group.ConsumerGroupCommand";
+    static final String REASSIGN = "reassign.ReassignPartitionsCommand";
     static final int RECORDS = 200;
     static int barriers;
 
@@ -52,7 +54,8 @@ class Tools extends Scenario {
         tool("describe quotas", CONFIGS, "--describe --client @c");
         quotasAndUsers();
         tool("elect leader", "LeaderElectionCommand", "--election-type preferred --topic @t --partition 0");
-        tool("list reassignments", "reassign.ReassignPartitionsCommand", "--list");
+        reassign();
+        describeCluster();
         tool("delete", TOPICS, "--delete --topic @t");
         tool("list deleted", TOPICS, "--list --topic @t");
         System.exit(0);
@@ -75,13 +78,57 @@ class Tools extends Scenario {
         tool("describe user", CONFIGS, "--describe --user @u");
     }
 
+    /** With one broker no replica moves, but the tool sends all its requests. */
+    static void reassign() throws Exception {
+        Path plan = Files.createTempFile("plan", ".json");
+        plan.toFile().deleteOnExit();
+        String json = "{'version':1,'partitions':[{'topic':'@t','partition':0,'replicas':[1]}]}";
+        Files.writeString(plan, json.replace('\'', '"').replace("@", prefix));
+        String file = " --reassignment-json-file " + plan, started = run(REASSIGN, "--execute --throttle 50000" + file);
+        report("throttled move", started.lines().filter(line -> !line.startsWith("{") && !line.isBlank()).toList());
+        throttles("throttles set");
+        tool("list reassignments", REASSIGN, "--list");
+        tool("verify move", REASSIGN, "--verify" + file);
+        throttles("throttles cleared");
+        Files.writeString(plan, started.lines().filter(line -> line.startsWith("{")).findFirst().orElseThrow());
+        var rollback = run(REASSIGN, "--execute" + file).lines().filter(line -> line.matches("(Success|exit).*"));
+        report("roll back", rollback.map(line -> line.replaceAll("directory to \\S+", "directory")).toList());
+        tool("verify rollback", REASSIGN, "--verify" + file);
+    }
+
+    static void throttles(String step) throws Exception {
+        topic("barrier" + barriers++, 1);
+        String output = run(CONFIGS, "--describe --broker 1") + run(CONFIGS, "--describe --topic @t");
+        report(step, matches(" \\S+throttled\\S+ ", output).stream().map(String::strip).sorted().toList());
+    }
+
+    /** Offsets, times and ids differ between runs, so only the other fields are reported. */
+    static void describeCluster() throws Exception {
+        String status = run("MetadataQuorumCommand", "describe --status").replaceAll(" +", " ");
+        report("quorum status", matches("(?m)^(LeaderId|MaxFollowerLag\\w*|CurrentObservers): .*|\"id\": \\d+|^exit.*", status));
+        String replication = run("MetadataQuorumCommand", "describe --replication").replaceAll("\\s+", " ");
+        report("quorum replication", replication.replaceAll(" \\S{22} [1-9]\\d* (\\d+) \\d{13} \\d{13}", " lag $1").strip());
+        String features = run("FeatureCommand", "describe");
+        report("features", matches("(?<=Feature: )\\S+", features));
+        report("group version", matches("(?m)group.version.*FinalizedVersionLevel: 1\\b", features).size());
+        try (var producer = producer()) {
+            producer.send(new org.apache.kafka.clients.producer.ProducerRecord<>(prefix + "t", 0, "k", "v")).get();
+        }
+        String producers = run("TransactionsCommand", "describe-producers --topic @t --partition 0");
+        report("producers", producers.replaceAll("(?m)^\\d+|\\d{13}", "N").replaceAll("\\s+", " ").strip());
+    }
+
+    static List<String> matches(String pattern, String text) {
+        return Pattern.compile(pattern).matcher(text).results().map(MatchResult::group).toList();
+    }
+
     /** Returns a tool's output. "@" in the options stands for the prefix. */
     static String run(String tool, String options) throws Exception {
         var main = Class.forName("org.apache.kafka.tools." + tool).getMethod("main", String[].class);
         var output = new ByteArrayOutputStream();
         System.setOut(new PrintStream(output, true));
         try {
-            main.invoke(null, (Object) (options.replace("@", prefix) + " --bootstrap-server " + address).split(" "));
+            main.invoke(null, (Object) ("--bootstrap-server " + address + " " + options.replace("@", prefix)).split(" "));
             // The producer returns before its records are acknowledged.
             while (tool.equals("VerifiableProducer") && output.toString().split("producer_send_").length <= RECORDS) {
                 Thread.sleep(10);
