@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import note
-from flyq.host.allocator import reuse_freed_memory
+from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.process import raise_open_files_limit
 from flyq.model.errors import BrokerUnreachable, FlyqError
 
@@ -33,6 +33,7 @@ def create_broker(config: BrokerConfig) -> Broker:
         gc.enable()
     raise_open_files_limit()
     reuse_freed_memory()
+    use_one_heap()
     setup_logging(config.telemetry.log_level, config.telemetry.log_format)
     return Broker(config)
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import ctypes
 import mmap
-from collections.abc import Callable, Iterator
+import os
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 
 _SIZE = 31 * 1024 * 1024
+_M_ARENA_MAX = -8
 _done = False
 
 
@@ -25,17 +27,26 @@ def reuse_freed_memory() -> None:
         bytes(_SIZE)  # zero pages of the system, none of which is touched
 
 
+def use_one_heap() -> None:
+    """Make new threads share glibc's main heap, unless `MALLOC_ARENA_MAX` is set.
+
+    Each further heap retains up to 62 MiB that `release_freed_memory` cannot return. Because of the GIL, threads seldom
+    contend for a heap.
+    """
+    if "MALLOC_ARENA_MAX" not in os.environ and (libc := _glibc()):
+        libc.mallopt(_M_ARENA_MAX, 1)
+
+
 def release_freed_memory() -> None:
     """Return to the system what glibc retains for reuse. Does nothing with another C library."""
-    _malloc_trim()(0)
+    if libc := _glibc():
+        libc.malloc_trim(ctypes.c_size_t(0))
 
 
 @cache
-def _malloc_trim() -> Callable[[int], object]:
-    try:
-        return ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_size_t)(("malloc_trim", ctypes.CDLL(None)))
-    except (AttributeError, OSError):
-        return lambda _: None
+def _glibc() -> ctypes.CDLL | None:
+    libc = ctypes.CDLL(None)
+    return libc if hasattr(libc, "gnu_get_libc_version") else None
 
 
 @contextmanager
