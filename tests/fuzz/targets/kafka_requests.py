@@ -19,6 +19,7 @@ from flyq.kafka.wire import Reader
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
+from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages import security as s
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.messages.cluster import AlterConfigsResponse, ElectLeadersResponse
@@ -89,6 +90,8 @@ _RESPONSES = {
         DescribeBrokerResponse(1, "c", "1"),
         AlterConfigsResponse({}),
         ElectLeadersResponse([]),
+        kc.ListConfigResourcesResponse({kind: ["é"] for kind in ResourceKind}),
+        kc.DescribeQuorumResponse(1, 1, 1, [kc.QuorumMember(1, 1, 0, 0), kc.QuorumMember(2)], [kc.QuorumMember(4)]),
     )
 }
 
@@ -98,6 +101,8 @@ def _succeed(request: ServiceRequest) -> Reply:
     if each := operation.permission.each:
         results = [each.refused(item, {}) for item in getattr(request.message, each.items)]  # without error fields
         return Reply(operation.response(**{each.answers: results}))
+    if isinstance(request.message, kc.CheckReplicasRequest):
+        return Reply(kc.CheckReplicasResponse([m.Result()] * len(request.message.partitions)))
     return Reply(_RESPONSES.get(operation.response) or operation.response())
 
 
@@ -111,7 +116,12 @@ def _admin(api: Api, version: int, body: bytes) -> None:
     call = Call(Session(KafkaBroker(_CORE, 1, KafkaSettings()), Peer()), version, flexible)
     pending: Any = api.serve(call, Reader(memoryview(body), flexible))
     try:
-        decode(api.response, version, flexible, b"".join(asyncio.run(pending)))
+        response = asyncio.run(pending)
+    except FlyqError as error:
+        response = api.error_response(call, error)
+        assert response is not None, f"a well-formed request got no response: {error}"
+    try:
+        decode(api.response, version, flexible, b"".join(response))
     except FlyqError as error:
         raise AssertionError("a well-formed request got no valid response") from error
 
