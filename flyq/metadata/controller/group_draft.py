@@ -7,6 +7,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from flyq.metadata.image.group_configs import ASSIGNOR
 from flyq.metadata.image.group_image import (
     DELETED_TOPIC_COST,
     GroupState,
@@ -61,7 +62,7 @@ class PartitionDraft:
         # Unused groups without a configuration must not take the space that active ones need.
         has_room = size <= MAX_OFFSETS_PARTITION_BYTES // 2
         for group_id, draft in self._groups.items():
-            keep = bool(draft.configs) or (has_room and draft.before is not None)
+            keep = draft.is_configured or (has_room and draft.before is not None)
             after = draft.after(keep_unused=keep and image.feature_level >= UNUSED_GROUPS_LEVEL)
             if after is not draft.before:
                 groups.append((group_id, after))
@@ -113,6 +114,12 @@ class GroupDraft:
         if self.before is None:
             self._partition.check_room(group_cost(self.group_id, GroupState(configs=configs)))
         self.configs, self._changed_ms = configs, max(self._changed_ms, time_ms)
+
+    @property
+    def is_configured(self) -> bool:
+        """A stored assignor alone does not count, because any joining member can set it."""
+        changed = self.configs is not self._base.configs
+        return any(changed or key != ASSIGNOR for key in self.configs)
 
     def remove_if_unused(self) -> None:
         """Remove the group with this command, unless it still has members, offsets or deleted topics."""

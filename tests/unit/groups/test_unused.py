@@ -148,6 +148,18 @@ def test_unused_groups_are_bounded(monkeypatch):
         rig.do(g.SetGroup(1, b"more", SETTINGS, time_ms=NOW))
 
 
+def test_groups_whose_members_chose_an_assignor_are_bounded(monkeypatch):
+    monkeypatch.setattr(group_draft, "MAX_OFFSETS_PARTITION_BYTES", 10_000)
+    rig = Rig()
+    for group in (b"%d" % number for number in range(30)):
+        rig.do(g.JoinGroup(1, group, b"m", ["t"], 1, 1, assignor="range"))
+        rig.do(g.RemoveMember(1, group, b"m", NOW))
+    assert 4_000 < rig.partition.size <= 5_000
+    for group in (b"new", b"newer"):
+        rig.do(g.SetGroup(1, group, {"assignor": "range"}, time_ms=NOW))
+        assert rig.partition.groups[group].configs == {"assignor": "range"}
+
+
 def test_largest_expiry_fits_a_command():
     command = g.ExpireOffsets(1, 0, NOW, NOW, groups=[bytes(limits.MAX_GROUP_ID)] * MAX_GROUPS_PER_COMMAND)
     assert len(encode_command(command)) <= limits.MAX_COMMAND_BYTES
