@@ -30,7 +30,7 @@ def checked_broker_configs(configs: Mapping[str, str]) -> dict[str, str]:
                 f"{key[:100]} cannot be set for a single broker; only replication throttles can, and topic defaults "
                 "are set for all brokers"
             )
-        if not re.fullmatch(r"\+?[0-9]{1,19}", text.strip()) or int(text) > UNLIMITED:
+        if not re.fullmatch(r"\+?[0-9]{1,19}", text.strip(" \t\r\n")) or int(text) > UNLIMITED:
             raise InvalidConfig(f"{key}={text[:100]}: must be a number of bytes per second")
     return {key: str(int(text)) for key, text in configs.items()}
 

@@ -44,7 +44,8 @@ def test_invalid_settings_are_refused():
     cluster = MetadataCluster.at_level(6)
     with pytest.raises(UnknownBroker):
         cluster.do(c.AlterBrokerConfigs(9, {LEADER_RATE: "1"}))
-    for configs in ({"retention.ms": "1"}, *({LEADER_RATE: text} for text in ("", "-1", "1M", "١", str(2**63)))):
+    texts = "", "-1", "1M", "١", "5\x1c", str(2**63)
+    for configs in ({"retention.ms": "1"}, *({LEADER_RATE: text} for text in texts)):
         with pytest.raises(InvalidConfig):
             cluster.do(c.AlterBrokerConfigs(1, configs))
 
