@@ -39,20 +39,20 @@ class LoginBackoff:
     """All times are seconds of one monotonic clock."""
 
     def __init__(self) -> None:
-        self._known: dict[tuple[str, str], _Failures] = {}
+        self._known: dict[tuple[str, str | None], _Failures] = {}  # None stands for all names
         self._welcome: dict[tuple[str, str], None] = {}
 
     def wait(self, remote: str, name: str, now: float) -> float:
         """Seconds until the next attempt is looked at; 0 = now."""
         place = source_network(remote)
-        keys = [(place, name)] if (place, name) in self._welcome else [(place, name), (place, "")]
+        keys = ((place, name),) if (place, name) in self._welcome else ((place, name), (place, None))
         until = max((self._known[key].until for key in keys if key in self._known), default=now)
         return max(0.0, until - now)
 
     def failed(self, remote: str, name: str, now: float) -> None:
         place = source_network(remote)
         if self._add((place, name), FREE, INTERVAL, now) <= FREE:
-            self._add((place, ""), FREE_OF_ALL, INTERVAL_OF_ALL, now)
+            self._add((place, None), FREE_OF_ALL, INTERVAL_OF_ALL, now)
         while len(self._known) > MAX_REMEMBERED:
             del self._known[next(iter(self._known))]
 
@@ -61,7 +61,7 @@ class LoginBackoff:
         known = self._known.get((source_network(remote), name))
         return PENALTY if known is not None and known.repaid - now > 2 * INTERVAL else 0.0
 
-    def _add(self, key: tuple[str, str], free: int, interval: float, now: float) -> int:
+    def _add(self, key: tuple[str, str | None], free: int, interval: float, now: float) -> int:
         before = self._known.pop(key, None)
         times = 1 if before is None or now - before.repaid > FORGOTTEN else before.times + 1
         repaid = max(now, now if before is None else before.repaid) + interval

@@ -241,6 +241,14 @@ def test_nobody_keeps_out_the_users_of_a_proxy() -> None:
     assert attempts.wait("10.0.0.9:2", "anna", 0.0) > 0  # her own password is no easier to guess
 
 
+def test_an_empty_user_name_does_not_pause_other_users() -> None:
+    attempts = LoginBackoff()
+    for _ in range(FREE):
+        attempts.failed("10.0.0.1:1", "", 0.0)
+    assert attempts.wait("10.0.0.1:1", "", 0.0) == INTERVAL
+    assert attempts.wait("10.0.0.1:1", "ann", 0.0) == 0
+
+
 def test_failures_take_a_bounded_amount_of_memory() -> None:
     attempts = LoginBackoff()
     for number in range(MAX_REMEMBERED):
@@ -256,7 +264,7 @@ def test_names_that_nobody_can_have_are_not_remembered_whole(cluster: Cluster) -
         cluster.logins.failed(HERE, "\U0001f600" * 4_000)
     with pytest.raises(BrokerBusy):
         cluster.logins.check_pause(HERE, "\U0001f600" * 4_000)
-    names = [name for _, name in (*cluster.logins._attempts._known, *cluster.told)]
+    names = [name for _, name in (*cluster.logins._attempts._known, *cluster.told) if name]
     assert max(map(len, names)) == MAX_USER_NAME + 1
 
 
