@@ -132,6 +132,7 @@ class KafkaConnection(BaseServerConnection):
         if self._session.login_penalty:
             self.close()
         else:
+            self._drop_waiting(keep_unacknowledged=True)  # refusing a request would discard the writes behind it
             super().shut_down()
 
     def _session_expired(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from collections.abc import Container, Iterable, Sized
+from collections.abc import Iterable, Sequence, Sized
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -19,6 +19,7 @@ from flyq.model.errors import InvalidRequest
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
+from flyq.net.throttle import bounded_throttle_time
 from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import covers, decide
 
@@ -134,7 +135,7 @@ class Call:
         self.version = version
         self.flexible = flexible
         self.stages = stages
-        self.rates: Container[str] = ()
+        self.rates: Sequence[str] = ()
         """The rate quotas that determine the throttle time of this API."""
         self.settled: asyncio.Future[object] | None = None
         """See `Reply.settled`."""
@@ -160,7 +161,7 @@ class Call:
         if meter is None:
             return 0
         wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)), self.rates)
-        return min(math.ceil(wait * 1000), 2**31 - 1)
+        return min(math.ceil(bounded_throttle_time(wait, self.rates) * 1000), 2**31 - 1)
 
     def nodes(self) -> dict[int, Node]:
         """Return this broker and the other live brokers that have a Kafka listener."""

@@ -196,7 +196,8 @@ class BaseServerConnection(FrameConnection):
             want = True  # brings the rest of one frame, which has its memory: it must not keep that for long
         else:
             want = not (self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS)
-            if self._throttle.rests:  # a frame that has reserved scarce memory is completed, so that it is released
+            if self._throttle.rests and not self._draining:
+                # A frame that has reserved scarce memory is completed, so that it is released.
                 want = want and assembler.reserved > 0 and self._registry.budget.is_crowded
             if want and self._registry.budget.is_over and not assembler.reserved:
                 want = False
@@ -329,11 +330,20 @@ class BaseServerConnection(FrameConnection):
             self.close()
             return
         # Closing a socket with unread data resets it, and the client may then miss the last responses.
-        self._lingering = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self.close)
+        self._lingering = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self._end_linger)
         if self._paced is None:
             with suppress(OSError):
                 transport.write_eof()
         self._read_or_not()
+
+    def _end_linger(self) -> None:
+        """Close, or wait a few seconds longer while writes with acks=0 are still arriving."""
+        now, seconds = self._loop.time(), limits.LINGER_TIMEOUT_MS / 1000
+        arriving = self._draining and (not self._reading or now - self.last_received < seconds)
+        if arriving and now - (self._deadlines.ends_at or now) < 4 * seconds:
+            self._lingering = self._loop.call_later(seconds / 10, self._end_linger)
+        else:
+            self.close()
 
     # -- slow peers ---------------------------------------------------------------------------------------
 
@@ -367,6 +377,8 @@ class BaseServerConnection(FrameConnection):
             return
         patience = self._registry.patience(now, self._assembler.reserved > RECEIVE_BUFFER)
         if self._failure is not None:
+            if self._draining and (revoked := self._registry.ended(self.peer, now - deadlines.made)):
+                self._fail(revoked)
             return
         error = deadlines.broken(now, self.last_received, self._reading, patience, self._has_unacknowledged)
         if error := error or self._registry.ended(self.peer, now - deadlines.made):

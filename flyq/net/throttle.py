@@ -17,12 +17,14 @@ from flyq.protocol.assembler import Frame
 from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
 from flyq.protocol.frame import FRAME_SIZE, FrameHeader, Kind
 from flyq.protocol.request import Peer
-from flyq.security.quotas import RATES
+from flyq.security.quotas import RATES, REQUESTS
 
 HELD_SECONDS = 10.0
 """Well below the 30 s after which clients abandon a request."""
 BACKLOG_SECONDS = 2.0
 """A request that follows a delayed or refused one within this time was probably sent before the client knew."""
+BRIEF_SECONDS = 1.0
+"""Kafka's longest throttle time for a request quota."""
 _POLL_SECONDS = 1.0
 """How soon a muted connection notices a raised quota or a shortage of memory."""
 
@@ -69,6 +71,11 @@ class ThrottlePolicy(NamedTuple):
     produce: int
     rates: Mapping[int, Sequence[str]]
     refuses: bool
+
+
+def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
+    """Bound the throttle time of an API without a byte rate, so that heartbeats behind it are read in time."""
+    return min(seconds, BRIEF_SECONDS) if rates == (REQUESTS,) else seconds
 
 
 class ConnectionThrottle:
@@ -126,7 +133,7 @@ class ConnectionThrottle:
             return False
         if key not in self._seen:  # otherwise reconnecting would escape the quota
             self._seen.add(key)
-            debt = self._payer.wait(now, 0, rates)
+            debt = bounded_throttle_time(self._payer.wait(now, 0, rates), rates)
             self._mute(now, debt if policy.refuses else min(debt, HELD_SECONDS))
         delay = self._delay(now)
         behind_refusal = key == policy.produce and now < self._refuses_writes_until
@@ -193,7 +200,7 @@ class ConnectionThrottle:
 
     def _mute_for_debt(self, key: int, now: float) -> None:
         if rates := self._policy.rates.get(key):
-            self._mute(now, self._payer.wait(now, 0, rates))
+            self._mute(now, bounded_throttle_time(self._payer.wait(now, 0, rates), rates))
 
     def _mute(self, now: float, seconds: float) -> None:
         if seconds > 0:

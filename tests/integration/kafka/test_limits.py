@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 import flyq
+from flyq.kafka.tables.groups import HeartbeatRequest
 from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
 from flyq.kafka.tables.metadata import MetadataRequest
 from flyq.model.errors import DeliveryTimeout
@@ -196,3 +197,48 @@ async def test_flush_waits_until_a_throttled_write_without_acknowledgement_is_re
         await rig.client.admin.alter_quota("User:app", {}, ["bytes_in_per_second"])
         await producer.flush()
     assert await rig.stored(2) == [bytes(MIB), b"a"]
+
+
+@pytest.mark.parametrize("metadata_at", [None, 1])
+async def test_a_stop_appends_the_unacknowledged_writes_that_a_quota_delayed(rig, monkeypatch, metadata_at) -> None:
+    await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})
+    rig.delay_responses(monkeypatch)
+    rig.released.set()
+    async with raw_client(rig.broker.kafka_address) as raw, raw_client(rig.broker.kafka_address) as debtor:
+        await log_in(debtor)
+        await debtor.call(write(bytes(MIB)))
+        await log_in(raw)
+        monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 600.0)
+        for number in range(60):
+            raw.send(MetadataRequest() if number == metadata_at else write(bytes(20 * KIB), 0))
+        await until(lambda: any(connection._waiting for connection in rig.registry.connections))
+        await rig.registry.close(60)
+    assert rig.delayed == 1 + 60 - (metadata_at is not None)
+
+
+async def test_a_closing_connection_is_read_while_writes_arrive_and_the_password_is_valid(rig, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.model.limits.LINGER_TIMEOUT_MS", 600_000)
+    async with raw_client(rig.broker.kafka_address) as raw:
+        await log_in(raw)
+        (connection,) = (one for one in rig.registry.connections if one.peer.session is not None)
+        rig.expire_sessions()
+        raw.send(write(b"a", 0))
+        await until(lambda: connection._lingering is not None)
+        connection._end_linger()
+        raw.send(write(b"b", 0))
+        assert await rig.stored(2) == [b"a", b"b"]
+        await rig.client.admin.alter_user("app", "another-password")
+        rig.sweep()
+        assert not connection._draining
+
+
+async def test_a_request_quota_does_not_keep_heartbeats_waiting_behind_other_requests(rig, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.net.throttle.BRIEF_SECONDS", 0.05, raising=False)
+    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 600.0)
+    await rig.client.admin.alter_quota("User:app", {"requests_per_second": 1})
+    async with raw_client(rig.broker.kafka_address) as raw, asyncio.timeout(20):
+        await log_in(raw)
+        for _ in range(100):
+            await raw.call(HeartbeatRequest("g", 1, "m"))
+        assert 0 < (await raw.call(MetadataRequest())).throttle_time_ms <= 1000
+        await raw.call(HeartbeatRequest("g", 1, "m"))
