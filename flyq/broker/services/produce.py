@@ -79,9 +79,10 @@ class ProduceHandler:
         pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         measured = self._measured(request, outcomes) if request.stages is not None else None
         if acks == 0:
-            if not request.peer.forward:
-                self._refuse_wrong_leader(partitions, outcomes)
-            return _all_done(pending) if pending else None
+            if pending:
+                return _all_done(pending, partial(self._refuse_wrong_leader, request, outcomes))
+            self._refuse_wrong_leader(request, outcomes)
+            return None
         if not pending:
             return self._reply(partitions, outcomes)
         return self._when_done(partitions, outcomes, pending, message.timeout_ms, measured)
@@ -128,14 +129,17 @@ class ProduceHandler:
             self._metrics.item_error(_API, error.code)
             return error
 
-    def _refuse_wrong_leader(self, partitions: list[ProducePartition], outcomes: list[_PendingT | FlyqError]) -> None:
-        """acks=0 has no answer; but a client that goes to leaders itself must hear that it went to the wrong one, or
-        it would go on until its metadata is old. It is told by an error, once nothing of the request is in use."""
-        if any(isinstance(outcome, asyncio.Future) for outcome in outcomes):
+    def _refuse_wrong_leader(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> None:
+        """Raise if a client that routes its own requests used the wrong leader. All outcomes are known.
+
+        With acks=0 there is no response, so the client would otherwise lose records until its metadata expires.
+        """
+        if request.peer.forward:
             return
-        for wanted, outcome in zip(partitions, outcomes, strict=True):
-            if isinstance(outcome, NotLeader | FencedLeaderEpoch):
-                raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), outcome)
+        for wanted, outcome in zip(cast(ProduceRequest, request.message).partitions, outcomes, strict=True):
+            error = outcome.exception() if isinstance(outcome, asyncio.Future) and not outcome.cancelled() else outcome
+            if isinstance(error, NotLeader | FencedLeaderEpoch):
+                raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
 
     def _count_refusal(self, partition: ServedPartition, error: RejectedByValidator) -> None:
         """A validator of somebody else can name any rule; only those of the topic have a count."""
@@ -320,8 +324,8 @@ class ProduceHandler:
         return error
 
 
-def _all_done(pending: list[asyncio.Future[Any]]) -> asyncio.Future[Reply | None]:
-    """Done, with None, when all are; nobody is told how they ended (acks=0)."""
+def _all_done(pending: list[asyncio.Future[Any]], check: Callable[[], None]) -> asyncio.Future[Reply | None]:
+    """Return a future that ends after all of `pending`, with None or with what `check` then raises (acks=0)."""
     done: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
     left = len(pending)
 
@@ -329,7 +333,13 @@ def _all_done(pending: list[asyncio.Future[Any]]) -> asyncio.Future[Reply | None
         nonlocal left
         _retrieve(future)
         left -= 1
-        if not left:
+        if left or done.cancelled():
+            return
+        try:
+            check()
+        except Exception as error:
+            done.set_exception(error)
+        else:
             done.set_result(None)
 
     for future in pending:

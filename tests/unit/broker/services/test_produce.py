@@ -11,11 +11,20 @@ import pytest
 
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.produce import ProduceHandler
-from flyq.model.errors import InternalTopic, InvalidRequest, RejectedByValidator, RequestTimedOut, StorageFull
+from flyq.model.errors import (
+    FencedLeaderEpoch,
+    InternalTopic,
+    InvalidRequest,
+    NotLeader,
+    RejectedByValidator,
+    RequestTimedOut,
+    StorageFull,
+)
 from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
+from flyq.records.compression import codec_number
 from flyq.records.message import Message
 from flyq.records.record_check import INLINE_BYTES
 from flyq.security.validation.isolation import Isolation
@@ -78,6 +87,28 @@ async def test_acks_0_ends_when_the_last_append_is_done(partition: Any, make_par
     assert not nothing.done()
     partition.pending[0].set_result(None)
     assert await nothing is None
+
+
+@pytest.mark.parametrize("error", [NotLeader, FencedLeaderEpoch])
+@pytest.mark.parametrize("refused", [0, 1], ids=["after-the-worker", "beside-the-worker"])
+async def test_acks_0_reports_the_wrong_leader_when_a_batch_needs_a_worker(
+    partition: Any, make_partition: Any, handler: Any, make_request: Any, error: Any, refused: int
+) -> None:
+    """Otherwise the producer would lose every record until its metadata expires."""
+
+    def refuse(*_: Any) -> None:
+        raise error("the leader has changed")
+
+    partitions = [partition, make_partition(1, 1)]
+    partitions[refused].produce = refuse
+    batches = [build_batch([Message(bytes(2 * INLINE_BYTES))], now_ms=1, codec=codec_number("zstd")), batch(b"a")]
+    message = m.ProduceRequest([m.ProducePartition(1, n, len(data)) for n, data in enumerate(batches)], 0)
+    request = make_request(apis.PRODUCE, message, b"".join(batches))
+    request.peer.forward = False
+    pending = handler(request)
+    with pytest.raises(error):
+        await pending
+    assert len(partitions[1 - refused].produced) == 1
 
 
 async def test_a_time_out_is_an_unknown_outcome(world: Any, partition: Any, produce: Any) -> None:
