@@ -37,7 +37,7 @@ from flyq.model.errors import (
     UnknownProducer,
     UsageError,
 )
-from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH
+from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.compression import NONE
 from flyq.records.message import HeadersLike, own_headers
@@ -282,10 +282,14 @@ class Accumulator:
         """Batches of a ready queue, sealed, of together at most `room` bytes, for one request; an empty list when
         not even the first fits. They are under way until `succeeded` or `failed`."""
         taken: list[Batch] = []
+        plain_room = MAX_BATCH_BYTES  # a broker that stores them uncompressed accepts no more
         most = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
         while queue.batches and len(taken) < most and not (taken and (taken[0].alone or queue.batches[0].alone)):
             batch = queue.batches[0]
             if batch.ready_at > now or (taken and self.compress_later is not None and not batch.compressed):
+                break
+            plain_room -= batch.size
+            if taken and plain_room < 0:
                 break
             size = len(batch.seal(self.codec, checksum=self.sequencer is None))
             if batch is queue.open:

@@ -28,7 +28,9 @@ from flyq.model.errors import (
     RejectedByValidator,
     UsageError,
 )
+from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.builder import check_timestamp
+from flyq.records.compression import codec_number
 from flyq.records.reader import read_records
 
 INF = float("inf")
@@ -74,6 +76,19 @@ def test_linger_is_when_a_batch_becomes_ready_and_not_later() -> None:
     assert acc.ready(1.0099) == []
     (queue,) = acc.ready(1.010)
     assert values(take(acc, queue, 1.010)) == [b"a", b"b"]
+
+
+def test_a_partition_s_batches_in_one_request_fit_the_broker_s_limit_when_decompressed() -> None:
+    """With compression.type=uncompressed the broker refuses more, and acks=0 would lose the records."""
+    acc = machine(linger=0.0, buffer_memory=64 * MIB, max_request_bytes=8 * MIB)
+    acc.codec = codec_number("zstd")
+    t = topic(acc, limit=8 * MIB)
+    for _ in range(5):
+        put(acc, t, bytes(7 * MIB))
+    first = acc.take(t.queues[0], 8 * MIB, 0.0)
+    assert len(first) == MAX_BATCH_BYTES // (7 * MIB) == 4
+    acc.succeeded(t.queues[0], -1)
+    assert len(acc.take(t.queues[0], 8 * MIB, 0.0)) == 1
 
 
 def test_without_linger_a_record_is_ready_at_once() -> None:
