@@ -66,7 +66,7 @@ MEDIUM_BODY_BYTES = 8 * MIB
 SMALL_BODY_BYTES = 2 * MIB
 """Any thread may decompress this much without waiting. It covers the batches of clients with default settings."""
 MAX_REWRITTEN_BYTES = 32 * MIB
-"""Unacknowledged batches that a broker has recompressed or timestamped. Further ones wait."""
+"""Batches that a broker has recompressed or timestamped, but not yet appended. Further ones wait."""
 MAX_HEADER_PAIRS_PER_BATCH = 1_000_000
 """Checked before decoding, because a 3-byte header takes about 200 bytes in memory."""
 MAX_HEADERS_PER_RECORD = 1_000

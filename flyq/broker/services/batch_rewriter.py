@@ -32,7 +32,7 @@ class Stamped(NamedTuple):
 class BatchRewriter:
     """Rewritten batches are outside the request memory budget and can be far larger than their request.
 
-    A rewrite therefore waits while unacknowledged ones take `MAX_REWRITTEN_BYTES`.
+    A rewrite therefore waits while those that are queued for an append take `MAX_REWRITTEN_BYTES`.
     """
 
     def __init__(self, context: LogContext) -> None:

@@ -222,15 +222,18 @@ class ProduceHandler:
                         await previous
                 if config is not None and _rewrites(config, batches):
                     data, batches = await stack.enter_async_context(self._rewriter.rewritten(config, data, batches))
+                end = partition.log_end_offset
                 outcome = partition.produce(data, ResumingBatches(batches) if resuming else batches, acks, leader_epoch)
                 self._count(partition, size, batches)
             finally:
                 turn.set_result(None)
                 if self._turns.get(partition.id) is turn:
                     del self._turns[partition.id]
+            del data
+            if partition.log_end_offset > end:  # replication can stall, which must not block other partitions' rewrites
+                await stack.aclose()
             appended: Appended = await outcome if isinstance(outcome, asyncio.Future) else outcome
         if config is not None and config.uses_append_time:
-            del data  # it no longer counts towards the rewriter's limit
             return await with_append_times(partition, batches, appended)
         return appended
 

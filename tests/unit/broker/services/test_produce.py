@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from flyq.broker.services import batch_rewriter
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.produce import ProduceHandler
 from flyq.model.errors import (
@@ -109,6 +110,26 @@ async def test_acks_0_reports_the_wrong_leader_when_a_batch_needs_a_worker(
     with pytest.raises(error):
         await pending
     assert len(partitions[1 - refused].produced) == 1
+
+
+async def test_a_partition_that_cannot_replicate_does_not_block_the_rewrites_of_others(
+    make_partition: Any, produce: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batch_rewriter, "MAX_REWRITTEN_BYTES", 1)
+    stalled, _ = (make_partition(1, number, compression_type="zstd") for number in range(2))
+    appended, acknowledged = asyncio.Event(), asyncio.get_running_loop().create_future()
+
+    def append(data: memoryview, *_: Any) -> Any:
+        stalled.records.append(bytes(data))
+        appended.set()
+        return acknowledged
+
+    stalled.produce = append
+    waiting = produce(batch(b"a"))
+    await appended.wait()
+    assert (await produce(batch(b"b"), ids=[(1, 1)], timeout_ms=5_000)).message.partitions[0].error == 0
+    acknowledged.set_exception(NotLeader("the leader has changed"))
+    assert (await waiting).message.partitions[0].error == NotLeader.code
 
 
 async def test_a_time_out_is_an_unknown_outcome(world: Any, partition: Any, produce: Any) -> None:
