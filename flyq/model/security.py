@@ -101,6 +101,8 @@ class User(msgspec.Struct, frozen=True):
     changed_index: int = 0
     scram_sha512: ScramCredential | None = None
     """Only for logins with SCRAM-SHA-512. All other password checks use `scram`."""
+    separate_passwords: bool = False
+    """The user has both credentials, and they were set one at a time."""
 
     def credential(self, algorithm: ScramHash) -> ScramCredential | None:
         return self.scram if algorithm is ScramHash.SHA_256 else self.scram_sha512

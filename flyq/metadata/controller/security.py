@@ -89,9 +89,14 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     """Connections that logged in with the old password have to do so again. Raises `UnknownUser`."""
     view = _view(image)
     user = _user(view, command.name)
-    scram = user.scram if command.only is ScramHash.SHA_512 else _credential(command.scram)
-    sha512 = user.scram_sha512 if command.only is ScramHash.SHA_256 else _sha512(image, command.scram_sha512)
-    user = User(user.name, scram, user.created_ms, index, sha512)
+    scram, sha512 = user.scram, user.scram_sha512
+    if scram and sha512 and not user.separate_passwords:
+        scram = sha512 = None  # keeping either would keep the old password valid
+    if command.only is not ScramHash.SHA_512:
+        scram = _credential(command.scram)
+    if command.only is not ScramHash.SHA_256:
+        sha512 = _sha512(image, command.scram_sha512)
+    user = User(user.name, scram, user.created_ms, index, sha512, bool(command.only and scram and sha512))
     return _changed(view, index, users=_copy(view.users) | {user.name: user})
 
 

@@ -2,7 +2,7 @@
 
 security = [enabled, secret, index, [user ...], [token ...], [acl ...], [quota ...]]
 user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]],
-           and from version 6 the SCRAM-SHA-512 credential, if there is one
+           and from version 6 the SCRAM-SHA-512 credential, if there is one, and then true if it was set separately
 token    = [id, principal, hash, [operation ...], expires_ms, created_ms, note]
 acl      = [principal, operation, resource kind, pattern, prefix, allow]
 quota    = [subject, {limit: number}]
@@ -30,6 +30,7 @@ class UserRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     changed_index: int
     scram: ScramRow | None
     scram_sha512: ScramRow | None = None
+    separate_passwords: bool = False
 
 
 class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -49,6 +50,7 @@ def security_fields(view: SecurityView) -> list[Any]:
     users = [
         [u.name, u.created_ms, u.changed_index, None if u.scram is None else list(msgspec.structs.astuple(u.scram))]
         + ([] if u.scram_sha512 is None else [list(msgspec.structs.astuple(u.scram_sha512))])
+        + ([True] if u.separate_passwords else [])
         for _, u in sorted(view.users.items())
     ]
     tokens = [
@@ -63,9 +65,12 @@ def security_fields(view: SecurityView) -> list[Any]:
 def security_from(row: SecurityRow) -> SecurityView:
     """The state that `row` tells of. Raises `CorruptState` when it contradicts itself."""
     users = {
-        u.name: User(u.name, _credential(u.scram), u.created_ms, u.changed_index, _credential(u.scram_sha512))
+        u.name: User(
+            u.name, _credential(u.scram), u.created_ms, u.changed_index, _credential(u.scram_sha512),
+            u.separate_passwords,
+        )
         for u in row.users
-    }
+    }  # fmt: skip
     tokens = {found[0]: Token(*found[:3], tuple(found[3]), *found[4:]) for found in row.tokens}
     acls = tuple(Acl(*found) for found in row.acls)
     quotas = {subject: Quota(subject, MappingProxyType(limits)) for subject, limits in row.quotas}

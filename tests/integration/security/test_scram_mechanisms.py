@@ -6,10 +6,12 @@ import base64
 import hashlib
 import hmac
 
+import msgspec
 import pytest
 
 from flyq.kafka.tables import users as u
 from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
+from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
 from tests.support.kafka import raw_client
 
 BITS = {1: 256, 2: 512}
@@ -45,7 +47,7 @@ async def accepted(secure, password):
     return [bits for bits in BITS.values() if not await refusal(secure, bits, "ann", password)]
 
 
-async def test_native_changes_cover_both_mechanisms_and_kafka_changes_one(secure):
+async def test_a_replaced_password_works_with_neither_mechanism(secure):
     async def alter(mechanism, password=None):
         if password is None:
             request = u.AlterCredentialsRequest([u.Deletion("ann", mechanism)])
@@ -66,11 +68,17 @@ async def test_native_changes_cover_both_mechanisms_and_kafka_changes_one(secure
         await client.admin.alter_user("ann", "second")
         assert (await accepted(secure, "first"), await accepted(secure, "second")) == ([], [256, 512])
         assert await alter(1, "third") == 0
-        assert (await accepted(secure, "second"), await accepted(secure, "third")) == ([512], [256])
-        assert await described() == {1: 4096, 2: 16384}
+        assert (await accepted(secure, "second"), await accepted(secure, "third")) == ([], [256])
+        assert [await alter(2, "fourth"), await alter(1, "third")] == [0, 0]  # set separately, so independent
+        assert (await accepted(secure, "fourth"), await accepted(secure, "third")) == ([512], [256])
+        view = secure.broker.core.image.security
+        assert security_from(msgspec.convert(security_fields(view), SecurityRow)).users == view.users
         assert [await alter(2), await alter(2), await described()] == [0, 91, {1: 4096}]
         message = await refusal(secure, 512, "ann", "third")
         assert "no SCRAM-SHA-512 credential" in message and message == await refusal(secure, 512, "nobody", "third")
         assert await alter(2, "third") == 0
         await client.admin.alter_user("ann", None)
         assert (await accepted(secure, "third"), await described()) == ([], 91)
+        for mechanism in BITS:
+            await client.admin.alter_user("ann", "fifth")
+            assert [await described(), await alter(mechanism), await described()] == [{1: 16384, 2: 16384}, 0, 91]
