@@ -18,7 +18,7 @@ from tests.support.admin_brokers import make_pipeline
 READS = {"metadata", "fetch", "lookup", "offset_fetch", "find_coordinator", "verify_indexes", "check_access"}
 CLIENT_TRAFFIC = {"produce", "init_producer_id", "group_heartbeat", "offset_commit"}
 READS |= {"kafka_offset_fetch"}
-READS |= {"export_records"}
+READS |= {"export_records", "alter_replica_log_dirs"}  # with one log directory, the latter only checks its request
 CLIENT_TRAFFIC |= {
     "restore_records",
     "join_group",
