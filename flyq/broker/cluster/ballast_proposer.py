@@ -43,11 +43,11 @@ _GOES_ON = (
     UncleanRecover,
     UnfenceBroker,
 )
-"""Without these a leader with a full disk could not even be left behind by the others."""
+"""Commands that may use the disk reserve. Without them, no broker could take over from a leader with a full disk."""
 
 
 class BallastProposer:
-    """`make_room` frees the ballast of the data folder; it blocks."""
+    """Proposes a command, and retries an essential one after `make_room` (blocking) has released the disk reserve."""
 
     def __init__(self, node: Consensus, make_room: Callable[[], bool]) -> None:
         self._node = node
@@ -59,7 +59,7 @@ class BallastProposer:
         except StorageFull:
             if not _goes_on(command):
                 raise
-        await asyncio.to_thread(self._make_room)  # another command may have done it just now: it is tried in any case
+        await asyncio.to_thread(self._make_room)  # retry regardless: another command may have just released the reserve
         return await self._node.propose(command)
 
 

@@ -43,9 +43,9 @@ T = TypeVar("T")
 
 VERSION = 1
 DEADLINE_SECONDS = 30.0
-"""Of a caller that names none."""
+"""The default for callers that pass no deadline."""
 PATIENCE_SECONDS = 6.0
-"""Longer than an election and its first mishaps: nobody leads then, and whoever asks should know it."""
+"""How long to wait for a leader before raising `NotAvailable`. It allows for an election and its first retries."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.02, 0.25
 
 _NOTHING_DONE = (NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable)
@@ -53,7 +53,7 @@ _NOT_KNOWN = (RequestTimedOut, ConnectionLost, OutcomeUnknown)
 
 
 class AppliedWait:
-    """Subscribes to `node`; make it before the node's `start`."""
+    """Waits for Raft indexes to be applied locally. It subscribes to `node`, so create it before the node starts."""
 
     def __init__(self, node: Consensus) -> None:
         self._node = node
@@ -63,7 +63,7 @@ class AppliedWait:
         node.subscribe(self._applied, self._passed)
 
     async def until(self, index: int, deadline: float) -> None:
-        """Returns when everything up to `index` is applied. Raises `RequestTimedOut`, or what `give_up` was told."""
+        """Wait until `index` is applied. Raises `RequestTimedOut`, or the error passed to `give_up`."""
         if self._node.applied_index() >= index:
             return
         if self._ended is not None:
@@ -77,7 +77,7 @@ class AppliedWait:
             raise RequestTimedOut("the change is committed, but not applied on this broker yet") from None
 
     def give_up(self, error: FlyqError) -> None:
-        """Nothing more will be applied here."""
+        """Fail current and future waits with `error`, because no more entries will be applied."""
         self._ended = error
         waiting, self._waiting = self._waiting, []
         for _, _, future in waiting:
@@ -95,27 +95,33 @@ class AppliedWait:
 
 
 class Calls(Protocol):
-    """The part of the peer network that asks other brokers."""
+    """The part of the peer network that makes request-response calls to other brokers."""
 
     async def call(
         self, peer: int, method: int, body: bytes, payload: Sequence[Buffer] = (), *, timeout: float
     ) -> tuple[bytes, memoryview]:
-        """The answer. Raises the peer's error, `BrokerUnreachable` (nothing was sent), or `RequestTimedOut` or
-        `OutcomeUnknown` (no answer came)."""
+        """Call a peer and return the body and payload of its response.
+
+        Raises the peer's error, `BrokerUnreachable` if nothing was sent, or `RequestTimedOut` or `OutcomeUnknown` if no
+        response arrived.
+        """
         ...
 
 
 class RaftNode(Consensus, Protocol):
-    """This broker's node of Raft; `flyq.raft.node.ClusterNode` is the real one."""
+    """This broker's Raft node. Implemented by `flyq.raft.node.ClusterNode`."""
 
     async def led(self) -> int | None:
-        """Waits until a leader is known; None when the node stops before."""
+        """Wait until a leader is known and return its id, or None if the node stops first."""
         ...
 
 
 class ClusterConsensus:
-    """See `raft.seam.Consensus` and the module. All on the loop; subscribes to the node, so make it before the node's
-    `start`. `image` is the newest applied metadata."""
+    """A `Consensus` that forwards proposals and barriers to the Raft leader.
+
+    Use it only on the event loop. It subscribes to `node`, so create it before the node starts. `image` returns the
+    latest applied metadata.
+    """
 
     def __init__(
         self,
@@ -126,13 +132,13 @@ class ClusterConsensus:
     ) -> None:
         self.node_id = node.node_id
         self.propose_here = BallastProposer(node, make_room)
-        """To this node only, which has to lead."""
+        """Proposes without forwarding, so it fails unless this node is the leader."""
         self._node = node
         self._peers = peers
         self._image = image
         self._wait = AppliedWait(node)
 
-    # -- as the node ----------------------------------------------------------------------------------------
+    # -- delegated to the node ------------------------------------------------------------------------------
 
     async def start(self) -> None:
         await self._node.start()
@@ -159,13 +165,15 @@ class ClusterConsensus:
     # -- proposals ------------------------------------------------------------------------------------------
 
     def within(self, deadline: float) -> DeadlineConsensus:
-        """The same for one request, which ends at `deadline` (the loop's time)."""
+        """Return a view of this object for one request, which expires at `deadline` (event loop time)."""
         return DeadlineConsensus(self, deadline)
 
     async def propose(self, command: bytes, deadline: float | None = None) -> Applied:
-        """See `Consensus.propose`; `result` is an `Outcome` (of a remote command: its reply, and no records). Also
-        raises `NotAvailable` (nobody leads, nothing was done) and `RequestTimedOut` (it took effect, and is not
-        applied here yet)."""
+        """Propose through the leader; see `Consensus.propose`.
+
+        The `result` is an `Outcome`. For a forwarded command it has the reply but no records. Also raises
+        `NotAvailable` (no leader; nothing was done) and `RequestTimedOut` (committed, but not yet applied locally).
+        """
         if len(command) > MAX_COMMAND_BYTES:
             raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(command)}")
         deadline = _deadline(deadline)
@@ -192,7 +200,7 @@ class ClusterConsensus:
         return applied
 
     async def barrier(self, deadline: float | None = None) -> int:
-        """See `Consensus.barrier`. Asked again whatever happened: it changes nothing."""
+        """See `Consensus.barrier`. A barrier changes nothing, so it is retried even if its outcome is unknown."""
         deadline = _deadline(deadline)
 
         async def here() -> int:
@@ -232,7 +240,7 @@ class ClusterConsensus:
         deadline: float,
         again: tuple[type[FlyqError], ...],
     ) -> T:
-        """Ask the leader, and on `again` whoever leads next."""
+        """Call `here` if this node leads, or else `there`. After an error in `again`, retry with the current leader."""
         loop = asyncio.get_running_loop()
         gives_up = min(deadline, loop.time() + PATIENCE_SECONDS)
         pause, reason = FIRST_PAUSE, "none has been elected"
@@ -263,16 +271,16 @@ class ClusterConsensus:
             raise BrokerShuttingDown("the broker is stopping; nothing was done")
         return leader
 
-    # -- for other brokers ----------------------------------------------------------------------------------
+    # -- calls from other brokers ---------------------------------------------------------------------------
 
     async def answer_propose(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
-        """PROPOSE: only where Raft is led. Raises as the node's `propose`."""
+        """Handle PROPOSE, which only the Raft leader accepts. Raises the errors of the node's `propose`."""
         _decode(body, 1)
         if len(payload) > MAX_COMMAND_BYTES:
             raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(payload)}")
         try:
             applied = await self.propose_here(bytes(payload))
-        except asyncio.CancelledError:  # the network stops: the command is on its way all the same
+        except asyncio.CancelledError:  # the network is stopping, but the command may still commit
             raise OutcomeUnknown(
                 "the broker stopped before the command was confirmed; check the current state"
             ) from None
@@ -283,7 +291,7 @@ class ClusterConsensus:
         return cbor.encode([applied.index, reply.payload, reply.code, reply.message, reply.details]), ()
 
     async def answer_barrier(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
-        """BARRIER: only where Raft is led. Raises as the node's `barrier`."""
+        """Handle BARRIER, which only the Raft leader accepts. Raises the errors of the node's `barrier`."""
         _decode(body, 1)
         return cbor.encode([await self._node.barrier()]), ()
 
@@ -313,7 +321,7 @@ def _left(deadline: float) -> float:
 
 
 def _decode(body: bytes, size: int) -> list[Any]:
-    """An array of `size`. Raises `MalformedCbor`, `InvalidRequest`."""
+    """Decode an array of `size` items. Raises `MalformedCbor` or `InvalidRequest`."""
     fields = cbor.decode(body)
     if type(fields) is not list or len(fields) != size:
         raise InvalidRequest(f"a consensus request or response must be an array of {size} items")
@@ -327,7 +335,7 @@ def _index_of(value: object) -> int:
 
 
 def _decode_proposed(body: bytes) -> Applied:
-    """Raises `OutcomeUnknown`: an answer that cannot be read is none."""
+    """Decode a PROPOSE response. Raises `OutcomeUnknown` if it is malformed, as the command may have taken effect."""
     try:
         index, payload, code, message, details = _decode(body, 5)
         if type(payload) is not dict or type(code) is not int or type(message) is not str or type(details) is not dict:

@@ -39,9 +39,9 @@ from flyq.storage.manager import OpenReport
 _log = logging.getLogger("flyq.broker")
 
 REGISTER_SECONDS = 5.0
-"""One attempt to register; then the reason is told and it is tried again."""
+"""The timeout of one registration attempt. After it, the reason is logged and the broker retries."""
 PROPOSAL_SECONDS = 5.0
-"""Of what nobody waits for: it is proposed again by whoever still wants it."""
+"""The timeout of a background proposal. Its caller proposes again if the change is still needed."""
 
 ANSWER_SECONDS = 2.0
 
@@ -61,7 +61,7 @@ class RaftTransport(Transport, PeerTable, Protocol):
 
 
 class Network(Calls, FrameSender, PeerTable, Protocol):
-    """Frames and calls between brokers; `flyq.replica.peers.network.PeerNetwork` is the real one."""
+    """Frames and calls between brokers. Implemented by `flyq.replica.peers.network.PeerNetwork`."""
 
     async def start(self, receiver: PeerDispatcher) -> None: ...
 
@@ -140,7 +140,7 @@ class ClusterControlPlane(ControlPlane):
     # -- start ----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """See `ControlPlane`. Raft takes part from now on; replication only after `join` (B1)."""
+        """See `ControlPlane`. The broker takes part in Raft from now on, but replicates only after `join` (B1)."""
         context, journal = self._context, f"{self._raft_dir}/journal"
         if not self._others and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
@@ -179,17 +179,17 @@ class ClusterControlPlane(ControlPlane):
         if self._partitions is not None:
             self._disk.start(self._partitions, context.logs.life.incarnation)
         await asyncio.to_thread(self._voter_check.store)
-        await self._membership.answered(ANSWER_SECONDS)  # or its first requests would find no lease
+        await self._membership.answered(ANSWER_SECONDS)  # so that the first requests find the lease held
         return self._lease
 
     def _live(self, life: IncarnationTracker) -> None:
-        """This life has this number (B1, RF19)."""
+        """Pass the current incarnation to Raft, and send heartbeats for it under a new lease (B1, RF19)."""
         self._node.set_incarnation(life.incarnation)
         self._lease = Lease(life.incarnation)
         self._membership.live(self._lease)
 
     def _saw_incarnation(self, broker: int, incarnation: int) -> None:
-        """RF19. Soon, not now: it may have come in the middle of a turn of the node."""
+        """Report a peer's incarnation to Raft (RF19). Deferred, because the node may be in the middle of a step."""
         if broker != self._me:
             asyncio.get_running_loop().call_soon(self._note_incarnation, broker, incarnation)
 
@@ -235,7 +235,7 @@ class ClusterControlPlane(ControlPlane):
         self.flushed(seconds)
 
     def _release_reserve(self) -> None:
-        """S7: a follower's entries are already proposed, and the next may be the one that frees space."""
+        """Release the disk reserve (S7). A follower cannot refuse entries, and the next one may free space."""
         try:
             self._context.make_room()
         except OSError as error:
@@ -283,7 +283,7 @@ class ClusterControlPlane(ControlPlane):
         connected = sum(self._parts.network.connected(peer) for peer in self._others)
         return 2 * (connected + (not self._observer)) > len(self._parts.voters)
 
-    # -- the end --------------------------------------------------------------------------------------------
+    # -- shutdown -------------------------------------------------------------------------------------------
 
     def has_heirs(self) -> bool:
         image = self.machine.image
@@ -291,7 +291,7 @@ class ClusterControlPlane(ControlPlane):
         return self._in_majority() and bool(live)
 
     async def leave(self, timeout: float) -> None:
-        """See `ControlPlane`. Otherwise its in-sync replicas would delay acknowledgements for a session timeout."""
+        """Fence this broker, so that its in-sync replicas do not delay acknowledgements for a session timeout."""
         if not self._joined:
             return
         self._membership.fall_silent()

@@ -32,7 +32,7 @@ from flyq.storage.manager import LogManager, OpenReport
 
 
 class RequestConsensus(Protocol):
-    """Consensus for one request, which has an end."""
+    """Consensus operations bounded by the deadline of one request."""
 
     async def propose(self, command: bytes) -> Applied: ...
 
@@ -55,8 +55,7 @@ class ControlPlaneContext(NamedTuple):
 
 
 class Links(NamedTuple):
-    """Brokers that there should be, this one too; links to others that stand; others that were turned away because they
-    did not show who they are."""
+    """The expected brokers (including this one), the connected peers, and the connections refused for identity."""
 
     brokers: int
     connected: int
@@ -64,7 +63,7 @@ class Links(NamedTuple):
 
 
 class Partitions(FrameReceiver, Replicas, Protocol):
-    """The partitions of this broker; `flyq.replica.manager.PartitionManager` is the real one."""
+    """This broker's partitions. Implemented by `flyq.replica.manager.PartitionManager`."""
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 

@@ -28,7 +28,7 @@ class Replicas(Protocol):
         ...
 
     def oldest_write_age(self) -> float:
-        """Seconds for which the oldest flush or step has been executing."""
+        """Seconds for which the oldest running flush or log operation has been executing."""
         ...
 
 

@@ -30,9 +30,11 @@ _PAUSE = 0.2
 
 
 async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSystem, clock: Clock) -> str:
-    """Returns when access control was set up: the user's name, or nothing if that was done before. `path`: the
-    file with the user (`security.verifier`); empty = this cluster is not to ask. Raises `ConfigError` for a file that
-    cannot be used, and what is not worth a retry."""
+    """Wait until access control is set up. Return the first user's name, or "" if there was nothing to do.
+
+    `path` is the file with the user's verifier (see `flyq.security.verifier`), or empty if no first user is configured.
+    Raises `ConfigError` if the file is unusable, and any non-retriable error of the proposal.
+    """
     if not path or _is_set(control_plane):
         return ""
     try:

@@ -27,13 +27,13 @@ from flyq.replica.peers.calls import Method
 
 VERSION = 1
 LATE_SECONDS = 0.2
-"""A tick that late means that the process or its loop stood still."""
+"""A tick that is this late means that the process or its event loop was paused."""
 GRACE_SECONDS = 0.2
-"""So long it hears the others before it judges them."""
+"""After a late tick, the time allowed for processing queued heartbeats before sessions are checked."""
 
 
 class Node(Protocol):
-    """What is asked of this broker's node of Raft."""
+    """The part of the Raft node that `Membership` uses."""
 
     node_id: int
 
@@ -45,8 +45,11 @@ class Node(Protocol):
 
 
 class Membership:
-    """`start` judges when that is this node's to do; `live` begins this broker's own heartbeats. `propose` sends a
-    command on its way from this node alone, without waiting."""
+    """Sends this broker's heartbeats, and tracks every broker's session while this node is the controller.
+
+    `start` starts the timer, and `live` starts the heartbeats. `propose` must submit a command to the local Raft node,
+    without forwarding it or waiting for the result.
+    """
 
     def __init__(
         self,
@@ -75,25 +78,25 @@ class Membership:
         self._answered = asyncio.Event()
         self._stopped = False
 
-    # -- life -----------------------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         self._plan(self._clock.monotonic())
 
     def live(self, lease: Lease) -> None:
-        """Send heartbeats of this life from now on; the lease is told of the answers."""
+        """Start sending heartbeats for the incarnation of `lease`. Their responses renew the lease."""
         self._lease = lease
         self._answered = asyncio.Event()
         self._beat(self._clock.monotonic())
 
     async def answered(self, timeout: float) -> None:
-        """Returns when a heartbeat of this life was answered, so that it holds its lease, or when the time is over."""
+        """Wait until a heartbeat response has granted this incarnation its lease, or until the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._answered.wait()
 
     def fall_silent(self) -> None:
-        """No more heartbeats: this broker is leaving."""
+        """Stop sending heartbeats, because this broker is shutting down."""
         self._lease = None
 
     async def stop(self) -> None:
@@ -120,7 +123,7 @@ class Membership:
             if not self._stopped:
                 self._plan(now)
 
-    # -- this broker's life ---------------------------------------------------------------------------------
+    # -- sending heartbeats ---------------------------------------------------------------------------------
 
     def _beat(self, now: float) -> None:
         lease, leader = self._lease, self._node.leader()
@@ -143,7 +146,7 @@ class Membership:
             answer, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
             fields: Any = cbor.decode(answer)
         except FlyqError:
-            return  # the next one goes to whoever leads then
+            return  # the next heartbeat goes to the leader at that time
         if fields == [beat.number]:
             self._hold(lease, beat)
 
@@ -152,10 +155,10 @@ class Membership:
         if lease is self._lease:
             self._answered.set()
 
-    # -- the judge ------------------------------------------------------------------------------------------
+    # -- on the controller ----------------------------------------------------------------------------------
 
     def answer_beat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
-        """BEAT. Raises `NotLeader`, `MalformedCbor`, `InvalidRequest`."""
+        """Handle BEAT. Raises `NotLeader`, `MalformedCbor` or `InvalidRequest`."""
         beat = decode_beat(body)
         if not self._heard(peer, beat, self._clock.monotonic()):
             raise NotLeader("this broker is not the confirmed controller, or the sender's metadata is outdated")
@@ -164,7 +167,7 @@ class Membership:
         return answered
 
     def peer_refused(self, peer: int) -> None:
-        """Its connection was reset and nobody listens there."""
+        """Record that the peer's connection was reset and that its port refuses new ones (B5)."""
         if self._sessions is not None:
             self._sessions.refused(peer, self._clock.monotonic())
 
@@ -173,7 +176,7 @@ class Membership:
         return sessions is not None and sessions.heard(broker, beat, now)
 
     def _judging(self, now: float) -> Sessions | None:
-        """The judge, while this node leads Raft for certain; a new one for each time that it does."""
+        """Return the sessions, or None unless this node is certain that it leads Raft. Each leadership starts anew."""
         if self._stopped or not self._node.is_leader():
             self._sessions = None
         elif self._sessions is None:

@@ -1,4 +1,4 @@
-"""Compare this broker's metadata with the voters' at the same Raft index, and stop if a majority has another (M13).
+"""Compare this broker's metadata with the voters' at one Raft index; stop if a majority share another checksum (M13).
 
 COMPARE_METADATA: body `[1, index, checksum]`; response `[checksum]` at that index, or `[null]` if the state at that
 index is not available. The version changes with the definition of the checksum.
@@ -120,7 +120,7 @@ class MetadataCheck:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        interval = _FIRST_SECONDS  # a difference most often begins with a start
+        interval = _FIRST_SECONDS  # differences most often appear at startup
         while True:
             busy, self._busy_seconds = self._busy_seconds, 0.0
             await asyncio.sleep(max(interval, busy / _CPU_SHARE))
@@ -150,7 +150,7 @@ class MetadataCheck:
                         "because a data directory was restored or copied. Keep this directory: it may hold "
                         f"acknowledged data that the others lack. See {reasons.runbook(reasons.METADATA_DIFFERS)}"
                     )
-            if None not in found:  # a voter that is down or older has no checkpoint either
+            if None not in found:  # retrying at a checkpoint cannot help with voters that are down or on an old release
                 break
         return None
 

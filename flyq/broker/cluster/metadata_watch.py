@@ -20,18 +20,21 @@ from flyq.version import __version__
 
 
 class Follower(Protocol):
-    """Who is told; `flyq.replica.manager.PartitionManager` is one."""
+    """Receives each metadata change as a delta. Implemented by `flyq.replica.manager.PartitionManager`."""
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 
 
 Told: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Record, ...] | None], None]
-"""(before, after, what led there; None: a snapshot)"""
+"""A metadata listener. It gets the old image, the new image, and the records applied (None for a snapshot)."""
 
 
 class MetadataWatch:
-    """Subscribes to `consensus`: make it before its `start`. `on_incarnation` hears of every broker whose number rose,
-    also at `started`; `on_fatal` why this broker must end."""
+    """Distributes metadata changes. It subscribes to `consensus`, so create it before that starts.
+
+    `on_incarnation` is called for every broker in `started`, and then whenever a broker's incarnation increases.
+    `on_fatal` is called with the reason why this broker must stop.
+    """
 
     def __init__(
         self,
@@ -53,7 +56,7 @@ class MetadataWatch:
         consensus.subscribe(self._applied, self._restored)
 
     def started(self) -> None:
-        """Consensus has loaded what it knows. Raises `NodeMustEnd`."""
+        """Begin to deliver changes, once consensus has loaded its stored state. Raises `NodeMustEnd`."""
         self._started = True
         self._image = self._machine.image
         check_level(self._image)
@@ -61,15 +64,15 @@ class MetadataWatch:
             self._on_incarnation(broker.broker_id, broker.incarnation)
 
     def follow(self, follower: Follower) -> None:
-        """Tell it of every change from now on."""
+        """Pass every later change to `follower`."""
         self._follower = follower
 
     def tell(self, told: Told) -> None:
-        """Tell it of every change from now on, behind the follower."""
+        """Add a listener for every later change. Listeners are called after the follower."""
         self._told.append(told)
 
     def registered(self, life: IncarnationTracker) -> None:
-        """This life is registered: whoever registers as this broker later takes its place."""
+        """Record that this incarnation is registered. A later registration with the same id stops this broker."""
         self._life = life
 
     def _applied(self, _: int, outcome: Any) -> None:
@@ -109,7 +112,7 @@ class MetadataWatch:
 
 
 def check_level(image: MetadataImage) -> None:
-    """M9. Raises `NodeMustEnd`."""
+    """Raise `NodeMustEnd` if this release does not support the cluster's feature level (M9)."""
     if image.feature_level > HIGHEST_LEVEL:
         raise NodeMustEnd(
             f"the cluster is at feature level {image.feature_level}, but FlyQ {__version__} supports levels up to "

@@ -12,11 +12,11 @@ from flyq.replica.peers.calls import Method
 
 CallAnswer: TypeAlias = tuple[bytes, Sequence[Buffer]]
 CallHandler: TypeAlias = Callable[[int, bytes, memoryview], Awaitable[CallAnswer]]
-"""(peer, body, payload); raises `FlyqError`, also before anything is awaited."""
+"""Called with the peer id, body and payload. It may raise `FlyqError`, either when called or when awaited."""
 
 
 class FrameReceiver(Protocol):
-    """The partitions of this broker; `flyq.replica.manager.PartitionManager` is the real one."""
+    """This broker's partitions. Implemented by `flyq.replica.manager.PartitionManager`."""
 
     def peer_frame(self, frame: PeerFrame) -> None: ...
 
@@ -24,8 +24,10 @@ class FrameReceiver(Protocol):
 
 
 class PeerDispatcher:
-    """The receiver of the peer network. Before a part of the broker is there its calls are answered `NotReady`, and
-    frames are dropped (B1)."""
+    """Receives from the peer network.
+
+    Until a component has started, its calls fail with `NotReady` and its frames are dropped (B1).
+    """
 
     def __init__(self, on_refused: Callable[[int], None]) -> None:
         self.partitions: FrameReceiver | None = None
@@ -36,14 +38,14 @@ class PeerDispatcher:
         self._handlers[method] = handler
 
     def peer_connected(self, peer: int) -> None:
-        """A link stands: what is to be sent is sent when it is due."""
+        """Do nothing: senders follow their own schedules, and need no notice of a new connection."""
 
     def peer_lost(self, peer: int) -> None:
         if self.partitions is not None:
             self.partitions.peer_lost(peer)
 
     def peer_refused(self, peer: int) -> None:
-        """Nobody listens where the peer should (B5)."""
+        """Report that the peer's port refuses connections (B5)."""
         self._on_refused(peer)
 
     def peer_frame(self, peer: int, frame: PeerFrame) -> None:
@@ -51,7 +53,7 @@ class PeerDispatcher:
             self.partitions.peer_frame(frame)
 
     def peer_call(self, peer: int, method: int, body: bytes, payload: memoryview) -> Awaitable[CallAnswer]:
-        """A call. Raises `NotReady`, `UnsupportedVersion` (a method of a newer FlyQ), or what its handler raises."""
+        """Route a call. Raises `NotReady`, `UnsupportedVersion` for an unknown method, or the handler's error."""
         handler = self._handlers.get(method)
         if handler is not None:
             return handler(peer, body, payload)

@@ -21,12 +21,12 @@ _TAG_BYTES = 3
 
 
 def have_owners(image: MetadataImage) -> bool:
-    """Ids belong to somebody."""
+    """Whether producer ids are bound to principals."""
     return image.security.enabled and image.feature_level >= OWNERS_LEVEL
 
 
 def id_for(number: int, principal: str, image: MetadataImage) -> int:
-    """The producer id that `principal` gets for a number. Raises `InvalidRequest` when there are no more."""
+    """Return the producer id for `number` and `principal`. Raises `InvalidRequest` if the ids are exhausted."""
     if not have_owners(image):
         return number
     if number >= _NUMBERS:
@@ -37,13 +37,13 @@ def id_for(number: int, principal: str, image: MetadataImage) -> int:
 
 
 def number_of(producer_id: int, principal: str, image: MetadataImage) -> int | None:
-    """The number in a producer id; None = it is none that `principal` would get now."""
+    """Return the number in a producer id, or None if the id is not valid for `principal`."""
     number = producer_id % _NUMBERS
     return number if id_for(number, principal, image) == producer_id else None
 
 
 def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, image: MetadataImage) -> None:
-    """`principal` is about to write `batches`. Raises `FencedProducer`: his client then asks for another id."""
+    """Raise `FencedProducer` unless `principal` owns every batch's producer id. The client then requests a new id."""
     if not have_owners(image):
         return
     for _, header in batches:

@@ -15,11 +15,11 @@ from flyq.raft.interfaces import Applied
 _log = logging.getLogger("flyq.broker")
 
 MOST = 256
-"""Under way at once; more would only be repetitions."""
+"""The limit on proposals in flight. Further ones are dropped, as they would only be repeats."""
 
 
 class Proposals:
-    """Call it with a command. `propose` is asked; on the loop."""
+    """A callable that runs `propose` for a command in a background task. Call it on the event loop."""
 
     def __init__(self, propose: Callable[[bytes], Awaitable[Applied]]) -> None:
         self._propose = propose
@@ -38,7 +38,7 @@ class Proposals:
         task.add_done_callback(self._ended)
 
     async def stop(self) -> None:
-        """Wait for none of them any longer, and take no more."""
+        """Stop waiting for the proposals in flight, and ignore new ones."""
         self._stopped = True
         tasks = list(self._tasks)
         for task in tasks:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class RaftCounts(NamedTuple):
-    """Since the broker started; `applied` is the index of the last entry applied here, of whatever kind."""
+    """Counters since the broker started. `applied` is the index of the last applied entry, including no-ops."""
 
     applied: int
     leader_changes: int
@@ -31,10 +31,10 @@ class RaftCounts(NamedTuple):
 
 
 class RaftView(Protocol):
-    """Made once for a broker; `ClusterContext.raft`."""
+    """The broker's interface for inspecting Raft and transferring its leadership."""
 
     def describe(self) -> DescribeRaftResponse:
-        """As it is now. Raises `NotReady` while the node starts."""
+        """Return this node's current state. Raises `NotReady` while the node starts."""
         ...
 
     async def quorum(self) -> DescribeQuorumResponse:
@@ -47,21 +47,23 @@ class RaftView(Protocol):
         ...
 
     def counts(self) -> RaftCounts:
-        """For metrics. Raises `NotReady` while the node starts."""
+        """Return the counters for metrics. Raises `NotReady` while the node starts."""
         ...
 
     def heir(self, target: int | None) -> int:
-        """Who would lead after a transfer to `target` (None = whoever is best). Raises `UnknownBroker`, `NotLeader`
-        (details name the leader), `NotAvailable` when it cannot lead now."""
+        """Return the node that a transfer to `target` would choose. None selects the best candidate.
+
+        Raises `UnknownBroker`, `NotLeader` (its details name the leader), or `NotAvailable` if the target cannot lead.
+        """
         ...
 
     async def transfer(self, target: int | None, timeout: float) -> int:
-        """Give leadership away; returns who leads then. Raises as `heir`, and `RequestTimedOut`."""
+        """Transfer leadership and return the new leader. Raises the errors of `heir`, and `RequestTimedOut`."""
         ...
 
 
 class SingleRaft:
-    """A group of one: it leads for ever."""
+    """The `RaftView` of a standalone broker, which is always the leader."""
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
@@ -111,7 +113,7 @@ async def _query_locally(method: Method, respond: Callable[[], bytes]) -> bytes:
 
 
 class NodeRaft:
-    """A node of a cluster. `query` calls the leader; see `ClusterConsensus.query`."""
+    """The `RaftView` of a cluster member. `query` calls the leader; see `ClusterConsensus.query`."""
 
     def __init__(
         self,
@@ -156,7 +158,7 @@ class NodeRaft:
             raise NotAvailable(f"the controller's response is malformed: {error}") from None
 
     async def respond_quorum(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
-        """DESCRIBE_QUORUM. Raises `NotLeader`."""
+        """Handle DESCRIBE_QUORUM. Raises `NotLeader`."""
         return self._encoded_quorum(), ()
 
     def _encoded_quorum(self) -> bytes:
@@ -202,7 +204,7 @@ class NodeRaft:
         return target if target is not None else able[0]
 
     async def transfer(self, target: int | None, timeout: float) -> int:
-        """See `RaftView`. The election that follows may choose another than the target; what is returned says who."""
+        """See `RaftView`. The election may choose a node other than the target; the actual leader is returned."""
         heir = self.heir(target)
         machine = self._machine()
         if heir == machine.id:

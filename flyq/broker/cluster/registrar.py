@@ -21,12 +21,15 @@ from flyq.storage.manager import LogManager, OpenReport
 _log = logging.getLogger("flyq.broker")
 
 WAIT_SECONDS = 0.2
-"""Between two looks at metadata that does not change."""
+"""The pause before the metadata is checked again, or a write to a full disk is retried."""
 
 
 class BrokerRegistrar:
-    """One start of one broker. `propose` replicates a command; `make_room` frees the ballast of a full disk (S7);
-    `on_raised` is told when the life has another number. `reason`: why it is not registered yet."""
+    """Registers the broker once, at startup. Until then, `reason` says why it is not registered.
+
+    `propose` replicates a command, `make_room` releases the disk reserve (S7), and `on_raised` is called when the
+    incarnation had to be increased. If `patient`, transient errors are retried instead of raised.
+    """
 
     def __init__(
         self,
@@ -51,8 +54,11 @@ class BrokerRegistrar:
         self._patient = patient
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> None:
-        """Returns when the Register of this life is applied here, and that is written down. Raises what it is refused
-        with, and what the disk says; unless `patient`, also what keeps consensus from agreeing."""
+        """Wait until this incarnation's registration is applied locally, and record that on disk.
+
+        Raises the error of a rejected registration, and disk errors. Unless `patient`, it also raises transient
+        consensus errors.
+        """
         life = self._logs.life
         registration = Registration(
             self._broker_id,
@@ -82,8 +88,10 @@ class BrokerRegistrar:
         await self._write(self._logs.mark_registered)
 
     async def _write(self, note: Callable[[], None]) -> None:
-        """Note something of this life. On a full disk the ballast makes room; without one, others may go on and so
-        this broker waits for room, unless it is alone."""
+        """Run `note`, which stores incarnation state, in a thread. On a full disk, release the reserve and retry.
+
+        If no reserve is left, a cluster member waits for space, and a standalone broker raises `StorageFull`.
+        """
         while True:
             try:
                 await asyncio.to_thread(note)

@@ -44,7 +44,7 @@ class VoterCheck:
             except CorruptState:
                 return  # Raft reports it, with the remedy
         self.check_image(image)
-        if 0 < len(image.brokers) <= len(self._voters) - 2:  # they fit a smaller cluster
+        if 0 < len(image.brokers) <= len(self._voters) - 2:  # the metadata may be that of a smaller cluster
             raise self._unlike(image)
         self.confirmed = True
 
