@@ -35,7 +35,7 @@ Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
 
 class Appended(Protocol):
-    """Where a produce request's records went."""
+    """The offsets that a produce request's records were given."""
 
     @property
     def base_offset(self) -> int: ...
@@ -51,7 +51,7 @@ class Appended(Protocol):
 
 
 class Read(Protocol):
-    """Whole batches and the offset behind them."""
+    """The result of a read: whole batches, and the offset after the last one."""
 
     @property
     def data(self) -> Buffer: ...
@@ -61,14 +61,14 @@ class Read(Protocol):
 
 
 class ServedPartition(Protocol):
-    """A partition as handlers use it; `flyq.replica.partition.Partition` is the real one."""
+    """A partition as handlers use it, implemented by `flyq.replica.partition.Partition`."""
 
     id: PartitionId
     topic: str
 
     @property
     def damage(self) -> str:
-        """Why reads of some offsets fail, or why nothing is served; empty = no damage."""
+        """Why some or all reads fail, or an empty string if the log is intact."""
 
     @property
     def config(self) -> TopicConfig: ...
@@ -119,7 +119,7 @@ class ServedPartition(Protocol):
 
 
 class Partitions(Protocol):
-    """The partitions that this broker serves; `flyq.replica.manager.PartitionManager` is the real one."""
+    """The partitions that this broker serves, implemented by `flyq.replica.manager.PartitionManager`."""
 
     @property
     def offline(self) -> Mapping[PartitionId, FlyqError]: ...
@@ -139,7 +139,7 @@ class Partitions(Protocol):
 
 
 class AllPartitions:
-    """See `services.Partitions`."""
+    """Implements `Partitions` for ordinary topics together with the logs of committed group offsets."""
 
     def __init__(self, topics: Partitions, offsets: OffsetsLogs) -> None:
         self._topics = topics
@@ -147,20 +147,20 @@ class AllPartitions:
 
     @property
     def offline(self) -> Mapping[PartitionId, FlyqError]:
-        """Of topics."""
+        """The offline partitions of ordinary topics."""
         return self._topics.offline
 
     @property
     def partitions(self) -> Iterable[ServedPartition]:
-        """Of topics."""
+        """The partitions of ordinary topics."""
         return self._topics.partitions
 
     def get(self, partition_id: PartitionId) -> ServedPartition:
-        """See `Partitions.get`, and `OffsetsLogs.get`."""
+        """Return the offsets log with this id, or else the result of `Partitions.get`."""
         return self._offsets.get(partition_id) or self._topics.get(partition_id)
 
     def local(self, partition_id: PartitionId) -> ServedPartition:
-        """See `Partitions.local`, and `OffsetsLogs.get`."""
+        """Return the offsets log with this id, or else the result of `Partitions.local`."""
         return self._offsets.get(partition_id) or self._topics.local(partition_id)
 
     async def wait_applied(self, timeout: float) -> None:
@@ -193,7 +193,7 @@ class ClusterContext(BrokerContext):
     advertised: tuple[str, int] | None = None
     topic_defaults: dict[str, str] = {}
     make_room: Callable[[], bool] = lambda: False
-    """Releases the reserve of a full disk for commands that free space (S7). Blocks."""
+    """Releases the disk reserve when the disk is full, for commands that free space (S7). Blocks."""
     disk_full: Callable[[], Awaitable[str]] | None = None
     """Why this broker refuses records, or an empty string (S7)."""
     raft: RaftView | None = None
@@ -212,14 +212,14 @@ class LogContext(BrokerContext):
     partitions: Partitions
     workers: Executor
     answer_allowance: Callable[[], int] = lambda: MAX_FETCH_BYTES
-    """The bytes that one response may have now."""
+    """The current size limit of one response, in bytes."""
     secondary: SecondaryIndexes | None = None
     compactor: Compactor | None = None
     health: Callable[[], list[str]] = list
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
     copies: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
-    """Empty for partitions that this broker does not lead."""
+    """The state of each replica, by broker id. Empty for partitions that this broker does not lead."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
     """See `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)

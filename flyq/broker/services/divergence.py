@@ -1,4 +1,4 @@
-"""Finds where a consumer's position leaves a log that has lost records (C3). No I/O."""
+"""Finds where the records that a consumer has read diverge from a log that has lost records (C3). No I/O."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from flyq.model.errors import LogTruncated, OffsetOutOfRange
 
 
 def divergence(state: PartitionState, partition: ServedPartition, offset: int, epoch: int) -> int | None:
-    """Return the first offset of the records written since those before `offset` were lost, or None if none were.
+    """Return the offset from which records before `offset` were lost, or None if none were.
 
     The records before `offset` are from leader epoch `epoch` or earlier; -1 means unknown. Raises a retriable error
     if this broker's log is not known to be the leader's.

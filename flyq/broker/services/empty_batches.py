@@ -19,7 +19,7 @@ from flyq.records.rewrite import emptied_batch
 
 _SCAN_BYTES = 64 * KIB
 _MAX_VERBATIM = 4
-"""More empty batches are merged. librdkafka accepts only 512 bytes beyond its `fetch.max.bytes`."""
+"""Empty batches beyond this count are merged, because librdkafka accepts only 512 bytes over `fetch.max.bytes`."""
 _MAX_SPAN = 2**31
 _NO_RECORDS = bytes(4)
 

@@ -41,24 +41,24 @@ from flyq.net.eager_future import EagerFuture
 
 _API = "fetch"
 _PRESSED = 64 * KIB
-"""An allowance this small says that the memory for answers is used up."""
+"""A response allowance at or below this means that response memory is exhausted."""
 _BYTES_PER_TURN = MIB
 _COST_OF_A_LOOK = 8 * KIB
-"""One turn of the event loop gives sleepers about 1 MiB, or 128 looks."""
+"""The bytes charged for each woken fetch, so that one event loop iteration serves about 1 MiB or 128 fetches."""
 
 _MAX_DISCARDED = 4 * MIB
-"""A fetch is answered once it has read this much in batches that exceed their partition's limit."""
+"""A fetch responds once it has read this many bytes of batches that exceed their partition's limit."""
 
 MAX_WAIT_MS = 60_000
-"""A longer `max_wait_ms` is cut to this: an idle consumer asks again once a minute."""
+"""The cap on `max_wait_ms`, so an idle consumer fetches at least once a minute."""
 MAX_MIN_BYTES = MIB
-"""A larger `min_bytes` is cut to this: what a sleeper has counted is read a second time for its answer."""
+"""The cap on `min_bytes`, because the data that a sleeping fetch has counted is read again for its response."""
 _PRESSED_SECONDS = 0.2
-"""Without room for answers, one waits that long for it before it goes out empty."""
+"""How long a fetch waits for response memory before it responds without records."""
 
 
 class FetchHandler:
-    """A reply at once, or a future of it."""
+    """Handles fetch requests. Returns the reply if it is available immediately, and otherwise a future of it."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
@@ -71,16 +71,16 @@ class FetchHandler:
         self._pump: asyncio.Handle | None = None
 
     def stop(self) -> None:
-        """Answer everybody who sleeps, with nothing: there is another broker, or a next start."""
+        """Complete all sleeping fetches without records, at shutdown."""
         for fetch in list(self.sleeping):
             fetch.answer_empty()
 
     def is_pressed(self) -> bool:
-        """Too many bytes wait for peers who do not read: no more are added."""
+        """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
         return self._context.answer_allowance() <= _PRESSED
 
     def wake(self, fetch: WaitingFetch) -> None:
-        """Let a sleeper read again, soon."""
+        """Schedule a sleeping fetch to read again."""
         self._awake.append(fetch)
         if self._pump is None:
             self._pump = asyncio.get_running_loop().call_soon(self._let_read)
@@ -91,11 +91,11 @@ class FetchHandler:
         while self._awake and done < _BYTES_PER_TURN:
             done += self._awake.popleft().read_again() + _COST_OF_A_LOOK
         if self._awake:
-            # answers given in this turn reach their connections before the next
+            # Yield, so that these responses reach their connections before more data is read.
             self._pump = asyncio.get_running_loop().call_soon(self._let_read)
 
     def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None]:
-        """Errors of single partitions are in the reply."""
+        """Start a fetch. Partition errors are in the reply."""
         message = cast(FetchRequest, request.message)
         max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
         if message.backwards:
@@ -109,7 +109,7 @@ class FetchHandler:
     def _one(
         self, message: FetchRequest, wanted: FetchPartition, max_bytes: int
     ) -> Reply | asyncio.Future[Reply | None]:
-        """The hot path, and the way to the general one when it takes more than a look into memory."""
+        """Fetch one partition (the hot path), falling back to `WaitingFetch` unless enough data is in memory."""
         try:
             partition = self.partition(wanted)
             room = min(max_bytes, wanted.max_bytes)
@@ -127,7 +127,7 @@ class FetchHandler:
         return Reply(FetchResponse([self.found(wanted, partition, size)]), (data,) if size else ())
 
     def found(self, wanted: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
-        """The result of a partition that could be read."""
+        """Build the result of a successful partition read, and update the metrics."""
         if size:
             self.oversized.remove(wanted)
             self._metrics.topic(partition.topic).sent_bytes.value += size
@@ -141,7 +141,7 @@ class FetchHandler:
         )
 
     def failed(self, wanted: FetchPartition, error: FlyqError) -> FetchResult:
-        """The result of one that could not."""
+        """Build the result of a failed partition read, and update the metrics."""
         self._metrics.item_error(_API, error.code)
         if isinstance(error, CorruptLog | CorruptBatch):
             self._metrics.corrupt_batches.value += 1
@@ -149,7 +149,7 @@ class FetchHandler:
         return FetchResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
 
     def partition(self, wanted: FetchPartition) -> ServedPartition:
-        """Raises as `PartitionManager.get` and `check_position`."""
+        """Return the partition to read. Raises the errors of `PartitionManager.get` and `check_position`."""
         partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
         epoch = wanted.last_epoch if wanted.last_epoch >= 0 else wanted.position_epoch
         if epoch >= 0 and (epoch < partition.leader_epoch or wanted.offset > partition.log_end_offset):
@@ -162,8 +162,11 @@ class FetchHandler:
 
 
 async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply:
-    """One partition after the other, at once: what was written before is there already. Partitions for which there is
-    no room any more get nothing; the first always has a batch, if there is one."""
+    """Read backwards from each partition in turn, without waiting for new records.
+
+    Once the response is full, the remaining partitions get no records. The first partition with data always gets at
+    least one batch.
+    """
     results: list[FetchResult] = []
     payload: list[Buffer] = []
     left = max_bytes
@@ -190,7 +193,7 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
 
 
 class _Slot:
-    """One partition of a fetch: where it is read next, and what was read so far."""
+    """One partition of a fetch: its next offset and the data read so far."""
 
     __slots__ = ("error", "has_records", "idle", "next_offset", "partition", "pieces", "scanned", "size", "wanted")
 
@@ -209,7 +212,7 @@ class _Slot:
 
 
 class WaitingFetch:
-    """One fetch that is not answered at once. States: reading (`_at` is the slot), sleeping (`_watches`), done."""
+    """A fetch that may wait or span several partitions. It is reading (`_reading`), sleeping (`_watches`) or done."""
 
     def __init__(self, handler: FetchHandler, message: FetchRequest, max_bytes: int) -> None:
         self._handler = handler
@@ -223,10 +226,10 @@ class WaitingFetch:
         self._total = self._discarded = 0
         self._first = 0  # the slots before it get nothing, so that an oversized batch is first in the response
         self._limit = max_bytes
-        self._dropped = False  # what was read before sleeping is no longer here ...
-        self._final = False  # ... and is being read again, to be answered
+        self._dropped = False  # data was released before sleeping and must be read again
+        self._final = False  # the next response is sent without sleeping or reading again
         self._failed = False
-        self._over = False  # the time is over
+        self._over = False  # `max_wait_ms` has elapsed
         self._reading = False
         self._watches: list[Callable[[], None]] = []
         self._woken = False
@@ -241,7 +244,7 @@ class WaitingFetch:
     def start(
         self, first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None
     ) -> Reply | asyncio.Future[Reply | None]:
-        """The reply, if it is there without waiting. `first`: the only partition, and what its first read gave."""
+        """Read, and return the reply or a future of it. `first` is the only partition and its read, if started."""
         if first is not None:
             self._slots[0].partition, result = first
             self._reading = True
@@ -253,13 +256,13 @@ class WaitingFetch:
             self._read_from(self._first)
         if not self._reply.done():
             self._handler.sleeping.add(self)
-            self._reply.add_done_callback(self._clean_up)  # also when the caller gives up
+            self._reply.add_done_callback(self._clean_up)  # also runs if the caller cancels
             return self._reply
         self._clean_up(self._reply)
         return cast(Reply, self._reply.result())
 
     def start_pressed(self) -> Reply | asyncio.Future[Reply | None]:
-        """There is no room for records now: wait a little for it, or answer without any."""
+        """Wait briefly for response memory, and respond without records if it is still exhausted."""
         self._find_partitions()
         if self._failed or self._over:
             self.answer_empty()
@@ -282,7 +285,7 @@ class WaitingFetch:
     # -- reading ------------------------------------------------------------------------------------------
 
     def _read_from(self, start: int) -> None:
-        """Read slots in order until the answer is full; a cold read continues here when it is done."""
+        """Read slots in order until the response is full. After a cold read, `_cold_done` resumes the loop."""
         self._reading = True
         for at in range(start, len(self._slots)):
             if self._total and (self._total >= self._max_bytes or self._discarded >= _MAX_DISCARDED):
@@ -300,7 +303,7 @@ class WaitingFetch:
                 continue
             if result is not None and self._goes_on_later(at, result):
                 return
-        if self._first and not self._total:  # its batch is gone
+        if self._first and not self._total:  # the oversized batch no longer exists
             self._first = 0
             self._read_from(0)
             return
@@ -308,7 +311,7 @@ class WaitingFetch:
         self._answer_or_sleep()
 
     def _goes_on_later(self, at: int, result: Read | asyncio.Future[Any]) -> bool:
-        """Take what slot `at` gave; True when it is a cold read, which goes on by itself when it is done."""
+        """Add a read's result to slot `at`. Return True if the read is pending; `_cold_done` then continues."""
         slot = self._slots[at]
         if isinstance(result, asyncio.Future):
             result.add_done_callback(partial(self._cold_done, at))
@@ -357,7 +360,7 @@ class WaitingFetch:
         self._go_on(at + 1)
 
     def _go_on(self, start: int) -> None:
-        """Read on outside the caller's call: a mistake of our own still gets him an answer."""
+        """Continue reading from a callback. Unexpected exceptions fail the reply, so that the client gets one."""
         try:
             self._read_from(start)
         except Exception as error:
@@ -397,13 +400,13 @@ class WaitingFetch:
     def _answer_or_sleep(self) -> None:
         ready = self._final or self._failed or self._over or (self._total and self._total >= self._min_bytes)
         ready = ready or self._discarded > 0 or self._first > 0  # more is available than the response may have
-        # a slot that is full would wake us at once, for nothing
+        # Full slots are not watched: they would wake the fetch immediately, with no room for more data.
         if ready or not (watched := [slot for slot in self._slots if not slot.size or self._room(slot) > 0]):
             self._answer()
             return
         self._cancel_watches()  # here or in `_clean_up`, so that it does not delay the response
         for slot in watched:
-            assert slot.partition is not None  # else it failed
+            assert slot.partition is not None  # otherwise `_failed` would be set
             slot.idle = True
             self._watches.append(slot.partition.when_readable(slot.next_offset, partial(self._changed, slot)))
         for slot in self._slots:
@@ -416,13 +419,13 @@ class WaitingFetch:
         self._wake()
 
     def _wake(self) -> None:
-        """A high watermark moved, a partition closed, or the time is over: one read for all that happens meanwhile."""
+        """Schedule one read, however many high watermark changes, closed partitions or timeouts occur before it."""
         if not self._woken and not self._reply.done():
             self._woken = True
             self._handler.wake(self)
 
     def read_again(self) -> int:
-        """Called in one's turn; returns the bytes that were read."""
+        """Resume a woken fetch, and return the number of bytes read."""
         self._woken = False
         if self._reading or self._reply.done():
             return 0
@@ -441,13 +444,13 @@ class WaitingFetch:
             self._answer()
 
     def answer_empty(self) -> None:
-        """Whatever there is, the caller gets none of it now."""
+        """Respond now without records, discarding any data read so far."""
         self._final = True
         self._forget_read()
         if not self._reply.done():
             self._answer()
 
-    # -- the answer ---------------------------------------------------------------------------------------
+    # -- the response -------------------------------------------------------------------------------------
 
     def _answer(self) -> None:
         if self._dropped and not self._final:
@@ -462,13 +465,13 @@ class WaitingFetch:
                 results.append(self._handler.failed(slot.wanted, slot.error))
                 continue
             assert slot.partition is not None
-            # what was read before a failure is good; the failure shows at the next fetch
+            # Data read before an error is valid. The next fetch reports the error.
             results.append(self._handler.found(slot.wanted, slot.partition, slot.size))
             payload.extend(slot.pieces)
         self._reply.settle(Reply(FetchResponse(results), payload))
 
     def _read_again_from_the_start(self) -> None:
-        """A sleeper holds no data, only its size: now that it is enough, it is read as a whole."""
+        """Read all the data again for the response, because a sleeping fetch keeps only its size."""
         self._final = True
         self._cancel_watches()
         self._forget_read()
@@ -493,5 +496,5 @@ class WaitingFetch:
 
 
 def _forget(future: asyncio.Future[Any]) -> None:
-    """A cold read that nobody waits for: take its error, so that asyncio does not report it."""
+    """Retrieve the exception of an abandoned cold read, so that asyncio does not log it."""
     future.add_done_callback(lambda done: done.cancelled() or done.exception())

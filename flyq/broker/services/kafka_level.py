@@ -13,7 +13,7 @@ _TIMEOUT_SECONDS = 10.0
 
 
 class KafkaLevel:
-    """Concurrent callers share one proposal."""
+    """Raises the feature level to `KAFKA_LEVEL` on demand. Concurrent callers share one proposal."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context

@@ -18,11 +18,11 @@ from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Found, Query
 
 _PRESSED = 64 * KIB
-"""An allowance this small says that the memory for answers is used up."""
+"""A response allowance at or below this means that response memory is exhausted."""
 
 
 class LookupHandler:
-    """A coroutine: a look-up reads from disk."""
+    """Handles lookups, asynchronously because they read from disk."""
 
     def __init__(self, context: LogContext, converter: Converter) -> None:
         self._converter = converter
@@ -30,7 +30,7 @@ class LookupHandler:
         self._metrics = context.metrics
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One result; an error is that of its partition."""
+        """Search the request's only partition. Errors are returned in that partition's result."""
         message = cast(LookupRequest, request.message)
         wanted = message.partitions[0]
         try:
@@ -59,7 +59,7 @@ class LookupHandler:
         partition: ServedPartition = self._context.partitions.get(partition_id)
         check_epoch(partition, wanted.leader_epoch)
         field = indexed_field(partition, message.field)
-        partition.latest_offset()  # a leader that may not say how far the log goes (C2, L9) may not say what is in it
+        partition.latest_offset()  # raises if this leader's high watermark may be stale (C2, L9)
         allowance = self._context.answer_allowance()
         if allowance <= _PRESSED:
             raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
@@ -81,14 +81,14 @@ class LookupHandler:
 
 
 def need_secondary(context: LogContext) -> SecondaryIndexes:
-    """Raises `NotAvailable`."""
+    """Return the broker's secondary indexes, or raise `NotAvailable`."""
     if context.secondary is None:
         raise NotAvailable("this broker has no secondary indexes")
     return context.secondary
 
 
 def indexed_field(partition: ServedPartition, text: str) -> IndexField:
-    """The field that a request names. Raises `UnknownIndex`, which says what there is."""
+    """Parse a request's field name. Raises `UnknownIndex`, listing the indexed fields, if it is not one of them."""
     configured = index_fields(partition.config.index_secondary)
     names = [field.text for field in configured]
     try:

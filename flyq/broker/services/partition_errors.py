@@ -17,12 +17,12 @@ from flyq.model.messages.core import error_fields
 
 
 def refusal(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> dict[str, Any]:
-    """`error`, `message`, `details` of a result about the partition."""
+    """Return the `error`, `message` and `details` fields of a failed partition's result."""
     return error_fields(explained(context, partition_id, error))
 
 
 def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> FlyqError:
-    """The error as the client should get it, by the metadata that is known here now."""
+    """Return the error to send to the client, based on this broker's current metadata."""
     if not isinstance(error, NotLeader | CorruptLog | StorageFailed):
         return error
     if error.details.get("conversion"):  # the log is intact, and every replica has the same batch
@@ -46,8 +46,10 @@ def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqErro
 
 
 def _mended(state: PartitionState, broker_id: int, error: CorruptLog | StorageFailed) -> FlyqError:
-    """S5: a damaged copy is dropped and fetched again; S3: a broker whose disk fails stops. Then another replica leads,
-    unless this was the only copy."""
+    """Make a storage error retriable, unless this is the only replica.
+
+    Another replica will lead, because a corrupt replica is dropped (S5) and a broker whose disk fails stops (S3).
+    """
     if state.is_sole_replica(broker_id):
         return error
     what = "replica is corrupt and is being replaced" if isinstance(error, CorruptLog) else "disk has failed"

@@ -46,8 +46,12 @@ _PendingT: TypeAlias = "Appended | asyncio.Future[Any]"
 
 
 class ProduceHandler:
-    """A reply (None for acks=0) when everything is known at once, else a future of it. A request's bytes are in use
-    until the last append is done: acks=0 ends with None then, and a reply that was due before says so (`settled`)."""
+    """Handles produce requests.
+
+    Returns the reply (None for acks=0) if all outcomes are known immediately, and otherwise a future of it. The
+    request's payload is in use until the last append has finished. With acks=0 the future completes only then; a reply
+    that is sent earlier because of a timeout signals that moment through `Reply.settled`.
+    """
 
     def __init__(self, context: LogContext, kafka_level: KafkaLevel) -> None:
         self._kafka_level = kafka_level
@@ -60,7 +64,7 @@ class ProduceHandler:
         self._turns: dict[PartitionId, asyncio.Future[None]] = {}
 
     def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None] | None:
-        """Errors of single partitions are in the reply; `InvalidRequest` when sizes and payload disagree."""
+        """Append the batches. Partition errors are in the reply; wrong sizes raise `InvalidRequest`."""
         message = cast(ProduceRequest, request.message)
         partitions, payload, acks = message.partitions, request.payload, message.acks
         principal, magic, inline = request.peer.principal, message.format, InlineCheck()
@@ -88,7 +92,7 @@ class ProduceHandler:
         return self._when_done(partitions, outcomes, pending, message.timeout_ms, measured)
 
     def _measured(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> AckStages | None:
-        """Batches that a worker prepares are appended later, so their stages are not measured."""
+        """Start timing the acknowledgement, unless a batch is appended later by a task and so cannot be timed."""
         message, stages = cast(ProduceRequest, request.message), request.stages
         if stages is None or any(isinstance(outcome, asyncio.Task) for outcome in outcomes):
             return None
@@ -130,7 +134,7 @@ class ProduceHandler:
             return error
 
     def _refuse_wrong_leader(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> None:
-        """Raise if a client that routes its own requests used the wrong leader. All outcomes are known.
+        """Raise if a client that routes its own requests used the wrong leader. Call once all outcomes are known.
 
         With acks=0 there is no response, so the client would otherwise lose records until its metadata expires.
         """
@@ -142,7 +146,7 @@ class ProduceHandler:
                 raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
 
     def _count_refusal(self, partition: ServedPartition, error: RejectedByValidator) -> None:
-        """A validator of somebody else can name any rule; only those of the topic have a count."""
+        """Count a rejection. Third-party validators can report any name, so unconfigured names count as "other"."""
         rule = error.details.get("validator")
         known = rule in partition.config.validators.split(",")
         self._metrics.refused_by(partition.topic, str(rule) if known else "other")
@@ -237,7 +241,7 @@ class ProduceHandler:
             return await with_append_times(partition, batches, appended)
         return appended
 
-    # -- the answer ---------------------------------------------------------------------------------------
+    # -- the response -------------------------------------------------------------------------------------
 
     def _when_done(
         self,
@@ -247,7 +251,7 @@ class ProduceHandler:
         timeout_ms: int,
         measured: AckStages | None = None,
     ) -> asyncio.Future[Reply | None]:
-        """The reply when the last outcome is known, or when the time is over (L6: then the outcome is unknown)."""
+        """Return a future of the reply, set after the last outcome or at the timeout (outcome unknown, L6)."""
         loop = asyncio.get_running_loop()
         reply: EagerFuture[Reply | None] = EagerFuture(loop=loop)
         settled: asyncio.Future[None] | None = None
@@ -274,7 +278,7 @@ class ProduceHandler:
                 measured.acknowledged()
             try:
                 made = self._reply(partitions, outcomes, settled)
-            except Exception as error:  # a mistake of our own: the caller gets an answer all the same
+            except Exception as error:  # a broker bug must not leave the client without a response
                 reply.fail(error)
             else:
                 reply.settle(made)
@@ -311,7 +315,7 @@ class ProduceHandler:
         )
 
     def _settled(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
-        """What a future gave; an error of our own making goes up and becomes the request's."""
+        """Return a future's result or `FlyqError`. Any other exception is raised and fails the whole request."""
         if not future.done() or future.cancelled():
             future.add_done_callback(_retrieve)
             error: BaseException | None = RequestTimedOut(
@@ -328,7 +332,7 @@ class ProduceHandler:
 
 
 def _all_done(pending: list[asyncio.Future[Any]], check: Callable[[], None]) -> asyncio.Future[Reply | None]:
-    """Return a future that ends after all of `pending`, with None or with what `check` then raises (acks=0)."""
+    """Return a future that completes after all of `pending`, with None or the exception of `check` (acks=0)."""
     done: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
     left = len(pending)
 
@@ -351,7 +355,7 @@ def _all_done(pending: list[asyncio.Future[Any]], check: Callable[[], None]) -> 
 
 
 def _retrieve(future: asyncio.Future[Any]) -> None:
-    """Nobody waits for it any more: take a late error, so that asyncio does not report it as forgotten."""
+    """Retrieve the exception of an abandoned future, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()
 
@@ -381,9 +385,11 @@ def _needs_worker(config: TopicConfig, data: memoryview, batches: Batches, inlin
 
 
 class AckStages:
-    """Made when everything is appended that could be; `acknowledged` ends it. `waiting` are the partitions of which the
-    outcome is not known yet. There is no stage `fsync` where acknowledgements do not wait for the disk, and none called
-    `replicate` where nobody else has to have the records."""
+    """Times the `fsync` and `replicate` stages of a produce request, from its appends until `acknowledged`.
+
+    `waiting` lists the partitions whose outcome is still unknown. Each stage is recorded only if the acknowledgement
+    has to wait for it.
+    """
 
     def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
         self._stages = stages
@@ -406,21 +412,24 @@ class AckStages:
             self._stages.mark("fsync")
 
     def acknowledged(self) -> None:
-        """All is known, or the time is over."""
+        """Stop timing, because all outcomes are known or the request has timed out."""
         self._stages.mark("replicate" if self._others else "")
         for leave in self._leave:
             leave()
 
 
 def check_sizes(message: ProduceRequest, payload: memoryview) -> None:
-    """Raise `InvalidRequest` when sizes and payload disagree: the cuts would be wrong."""
+    """Raise `InvalidRequest` unless the partitions' sizes add up to the length of the payload."""
     total = sum(partition.size for partition in message.partitions)
     if total != len(payload):
         raise InvalidRequest(f"the sizes of the partitions add up to {total} bytes, the payload has {len(payload)}")
 
 
 def cut_payload(message: ProduceRequest, payload: memoryview, places: Sequence[int]) -> list[memoryview]:
-    """The batches of the partitions at `places`, without a copy; neighbours stay together. The sizes are checked."""
+    """Return views of the batches of the partitions with the indexes `places`, merging adjacent ones.
+
+    The caller must have called `check_sizes`.
+    """
     starts = [0]
     for partition in message.partitions:
         starts.append(starts[-1] + partition.size)
@@ -438,5 +447,5 @@ def cut_payload(message: ProduceRequest, payload: memoryview, places: Sequence[i
 
 
 def joined(pieces: Sequence[memoryview]) -> memoryview:
-    """One writable piece; a copy only where there are several."""
+    """Return the pieces as one writable buffer, copying only if there are several."""
     return pieces[0] if len(pieces) == 1 else memoryview(bytearray().join(pieces))
