@@ -18,8 +18,10 @@ from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, Malformed
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """Of one command: what its proposer is told, what changed, and the images on both sides (the same object when
-    nothing changed)."""
+    """The result of one command: the reply to its proposer, its records, and the images before and after it.
+
+    The two images are the same object if nothing changed.
+    """
 
     reply: Reply
     records: tuple[Record, ...]
@@ -55,12 +57,14 @@ class MetadataMachine:
         return Outcome(reply, records, before, self.image)
 
     def snapshot(self) -> bytes:
-        """The image as bytes."""
+        """Return the encoded image."""
         return encode_image(self.image)
 
     def restore(self, data: bytes, index: int) -> None:
-        """Replace the image. Raises `CorruptState` and changes nothing when `data` is not a snapshot of this cluster's
-        metadata taken at `index`."""
+        """Replace the image with a snapshot.
+
+        Raises `CorruptState` and changes nothing unless `data` is a snapshot of this cluster's metadata at `index`.
+        """
         image = decode_image(data)
         if image.cluster_id != self.image.cluster_id:
             raise CorruptState(
@@ -79,9 +83,9 @@ class MetadataMachine:
         except (MalformedCbor, InvalidRequest) as error:
             return (), refusal(error)
         except (MemoryError, RecursionError):
-            raise  # depends on the machine, not on the command: going on could make brokers differ
+            raise  # These depend on the host, not on the command, so continuing could make brokers diverge.
         except Exception as error:
-            # A defect, but the same on every broker: refusing costs one command, raising would stop them all for good.
+            # A bug, but a deterministic one. Rejecting loses one command; raising would stop every broker permanently.
             return (), refusal(
                 FlyqError(f"internal error (a bug in FlyQ); nothing changed: {type(error).__name__}: {error}"[:300])
             )

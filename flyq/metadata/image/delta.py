@@ -26,8 +26,11 @@ class Moved(NamedTuple):
 
 
 class Delta(NamedTuple):
-    """By topic id and partition number. `vanished` shows the last state of what is gone; `reconfigured` holds the new
-    state of topics that were there before; `brokers` the ids whose registration changed."""
+    """The changes between two images, ordered by topic id and partition number.
+
+    `vanished` holds the last state of deleted partitions, `reconfigured` the new state of existing topics whose
+    effective configuration changed, and `brokers` the ids of the brokers whose state changed.
+    """
 
     appeared: tuple[Placed, ...]
     vanished: tuple[Placed, ...]
@@ -36,7 +39,7 @@ class Delta(NamedTuple):
     brokers: tuple[int, ...]
 
     def on_broker(self, broker_id: int) -> Delta:
-        """What concerns the replicas that this broker has or had."""
+        """Return only the changes to partitions of which this broker has or had a replica. `brokers` is kept."""
         return Delta(
             tuple(p for p in self.appeared if broker_id in p.partition.replicas),
             tuple(p for p in self.vanished if broker_id in p.partition.replicas),
@@ -47,8 +50,11 @@ class Delta(NamedTuple):
 
 
 def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable[Record] | None = None) -> Delta:
-    """What changed from `before` to `after`. With the `records` that led there, only what they name is looked at;
-    without (after a restart or an installed snapshot), everything is."""
+    """Return the changes from `before` to `after`.
+
+    If the `records` between them are given, only the topics that they name are compared, unless the cluster defaults
+    changed. Without records (after a restart or a snapshot install), all topics are compared.
+    """
     everywhere = records is None or before.configs != after.configs
     topic_ids = {*before.topics_by_id, *after.topics_by_id} if everywhere else _named(records or ())
     appeared: list[Placed] = []
@@ -78,7 +84,7 @@ def _compare(
     vanished: list[Placed],
     moved: list[Moved],
 ) -> None:
-    """Partitions are never removed from a living topic, so those both have are the first ones of each."""
+    """Compare two states of a topic by position, which works because a topic never loses partitions."""
     olds = old.partitions if old is not None else ()
     news = new.partitions if new is not None else ()
     if new is not None:
@@ -89,8 +95,7 @@ def _compare(
 
 
 def joined(deltas: Iterable[Delta], most: int) -> list[Delta]:
-    """The same changes in fewer pieces: what follows each other without anything vanishing is one, of `most` partitions
-    that appear, or a few more."""
+    """Merge consecutive deltas that delete no partitions, until a merged delta has `most` or more new partitions."""
     found: list[Delta] = []
     for delta in deltas:
         last = found[-1] if found else None
@@ -118,9 +123,15 @@ def _named(records: Iterable[Record]) -> set[int]:
 
 
 class GroupsDelta(NamedTuple):
-    """`coordinators`: offsets partitions with another coordinator or leader epoch. `groups`: (partition, group id) of
-    those that changed. `appended`: batches for the logs, in order. `restored`: a snapshot took the place of what was
-    there, so `groups` and `appended` say nothing and every log is to be rebuilt from the state (O5)."""
+    """The changes to consumer groups between two images.
+
+    Attributes:
+        coordinators: The offsets partitions whose coordinator or leader epoch changed.
+        groups: The (offsets partition, group id) of each changed group.
+        appended: The batches to append to the offsets logs, in order.
+        restored: A snapshot replaced the state. `groups` and `appended` are then empty, and every offsets log must be
+            rebuilt from the image (O5).
+    """
 
     coordinators: tuple[int, ...]
     groups: tuple[tuple[int, bytes], ...]
@@ -132,7 +143,7 @@ NO_GROUPS_DELTA = GroupsDelta((), (), ())
 
 
 def groups_delta(before: MetadataImage, after: MetadataImage, records: Iterable[Record] | None) -> GroupsDelta:
-    """From `before` to `after` by `records`; None: by a snapshot."""
+    """Return the group changes from `before` to `after`. `records` is None if `after` came from a snapshot."""
     if after.groups is None or (records is not None and before.groups is after.groups):
         return NO_GROUPS_DELTA
     olds = before.groups.partitions if before.groups else ()

@@ -24,7 +24,7 @@ NUMBERS: Mapping[str, tuple[int, int, int]] = MappingProxyType(
         MAX_MEMBERS: (MAX_GROUP_MEMBERS, 1, MAX_GROUP_MEMBERS),
     }
 )
-"""Name -> default, least, most."""
+"""Key -> (default, minimum, maximum)."""
 GROUP_CONFIG_KEYS = (ASSIGNOR, *NUMBERS)
 DEFAULT_ASSIGNOR = "sticky"
 
@@ -33,8 +33,10 @@ _NAME = re.compile(r"[A-Za-z0-9._-]{1,100}\Z")
 
 
 def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
-    """Canonical. Raises `InvalidConfig`. Which assignors there are is the coordinator's to know: plug-ins may differ
-    between brokers."""
+    """Validate a group configuration and return its canonical form. Raises `InvalidConfig`.
+
+    Only the coordinator checks that the assignor exists, because brokers may have different plug-ins.
+    """
     checked = {}
     for key, value in configs.items():
         if key == ASSIGNOR:
@@ -52,6 +54,6 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def number_of(configs: Mapping[str, str], key: str) -> int:
-    """The value, or its default."""
+    """Return the value of a numeric key, or its default."""
     value = configs.get(key)
     return NUMBERS[key][0] if value is None else int(value)

@@ -23,12 +23,14 @@ DELETED_TOPIC_COST = 320
 """Bytes counted for a deleted topic's name: no more than the one offset that it replaces."""
 
 PartitionKey: TypeAlias = tuple[int, int]
-"""(topic id, partition): a plain tuple, which the garbage collector leaves alone."""
+"""(topic id, partition). A plain tuple of integers, because the garbage collector stops tracking those."""
 
 
 class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
-    """A committed offset: the newest record of its key in the log, at `log_offset`. `member` and `seq` are the commit's
-    (O1; empty after a reset), `index` is the command that wrote it."""
+    """A committed offset, which is the newest record for its key in the offsets log, at `log_offset`.
+
+    `member` and `seq` identify the commit (O1), and are empty after a reset. `index` is the command's Raft index.
+    """
 
     offset: int
     leader_epoch: int
@@ -55,9 +57,14 @@ class ClassicMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class MemberState(msgspec.Struct, frozen=True):
-    """A member (O4). `assigned`: partition -> the member epoch since which it may commit there. `away`: a static
-    member that left with -2; it may not commit, and only a member of the same instance takes its place. `session_ms`
-    never changes: a later coordinator must not wait for less than an earlier one has promised."""
+    """A member of a group (O4).
+
+    Attributes:
+        assigned: For each assigned partition, the member epoch from which the member may commit offsets for it.
+        session_ms: Never changes, so that a new coordinator cannot wait for less time than an earlier one promised.
+        away: Set for a static member that left temporarily (member epoch -2). It may not commit, and only a member
+            with the same instance id can replace it.
+    """
 
     member_id: bytes
     epoch: int
@@ -88,9 +95,15 @@ NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 
 
 class GroupState(msgspec.Struct, frozen=True):
-    """One group. `owners` is `assigned` of all members the other way round, `instances` static members by their name.
-    `emptied_ms`: when the last member went; 0 = there never was one. `deleted_topics`: name -> (topic id, time of
-    deletion) of the topics that the group consumed and that have not been recreated."""
+    """A consumer group.
+
+    Attributes:
+        owners: The member id for each assigned partition; the inverse of the members' `assigned`.
+        instances: The member id for each static member's instance id.
+        emptied_ms: When the last member left, or 0 if there never was one. See also `is_unused`.
+        deleted_topics: Name -> (topic id, deletion time) of the topics that the group consumed and that have not been
+            recreated.
+    """
 
     members: PersistentMap[bytes, MemberState] = NO_MEMBERS
     offsets: PersistentMap[PartitionKey, OffsetEntry] = NO_OFFSETS
@@ -123,8 +136,11 @@ class GroupState(msgspec.Struct, frozen=True):
 
 
 class OffsetsPartition(msgspec.Struct, frozen=True):
-    """A partition of `__consumer_offsets`. `epochs`: (leader epoch, first log offset), rising. `size`: what its groups
-    cost in memory, by `cost`."""
+    """A partition of `__consumer_offsets`.
+
+    `epochs` holds (leader epoch, first log offset) in increasing order. `size` is the estimated memory use of the
+    groups in bytes, the sum of their `whole_cost`.
+    """
 
     number: int
     coordinator: int | None
@@ -143,7 +159,7 @@ class GroupsImage(msgspec.Struct, frozen=True):
     partitions: tuple[OffsetsPartition, ...]
 
     def partition_of(self, group: bytes) -> OffsetsPartition:
-        """Where the group lives (O5)."""
+        """Return the offsets partition that holds the group (O5)."""
         return self.partitions[crc32(group) % len(self.partitions)]
 
     def group(self, group: bytes) -> GroupState | None:
@@ -151,18 +167,18 @@ class GroupsImage(msgspec.Struct, frozen=True):
         return self.partition_of(group).groups.get(group)
 
     def with_partitions(self, changed: Mapping[int, OffsetsPartition]) -> GroupsImage:
-        """This with other partitions in place of those of their numbers."""
+        """Return a copy with the given partitions replaced."""
         partitions = tuple(changed.get(partition.number, partition) for partition in self.partitions)
         return GroupsImage(self.topic_id, partitions)
 
 
 def entry_cost(entry: OffsetEntry) -> int:
-    """Bytes that one committed offset is counted as."""
+    """Estimate the memory use of a committed offset in bytes."""
     return 320 + len(entry.metadata)
 
 
 def member_cost(member: MemberState) -> int:
-    """Bytes that one member is counted as."""
+    """Estimate the memory use of a member in bytes."""
     names = len(member.member_id) + len(member.instance or b"") + len(member.client_id) + len(member.host)
     cost = 1_000 + 2 * names + 250 * len(member.assigned) + sum(80 + len(topic) for topic in member.topics)
     if member.kafka is not None:
@@ -174,12 +190,12 @@ def member_cost(member: MemberState) -> int:
 
 
 def group_cost(group_id: bytes, group: GroupState) -> int:
-    """Bytes that a group is counted as, without its members and offsets."""
+    """Estimate the memory use of a group in bytes, without its members, offsets and deleted topics."""
     return 800 + 2 * len(group_id) + sum(120 + len(key) + len(value) for key, value in group.configs.items())
 
 
 def whole_cost(group_id: bytes, group: GroupState) -> int:
-    """The group with all that it has."""
+    """Estimate the total memory use of a group in bytes."""
     members = sum(member_cost(member) for member in group.members.values())
     offsets = sum(entry_cost(entry) for entry in group.offsets.values())
     return group_cost(group_id, group) + members + offsets + DELETED_TOPIC_COST * len(group.deleted_topics)

@@ -22,14 +22,14 @@ _DEFAULT_MIN_INSYNC = TopicConfig().min_insync_replicas
 
 
 class Endpoint(msgspec.Struct, frozen=True):
-    """Where a broker listens for one purpose."""
+    """The address of one of a broker's listeners."""
 
     host: str
     port: int
 
 
 class BrokerState(msgspec.Struct, frozen=True):
-    """One registered broker (M1, M2). `endpoints` by purpose: `client`, later `peer` and `raft`."""
+    """A registered broker (M1, M2). `endpoints` is keyed by purpose, such as `client`, `peer` or `raft`."""
 
     broker_id: int
     incarnation: int
@@ -38,11 +38,11 @@ class BrokerState(msgspec.Struct, frozen=True):
     rack: str | None = None
     fenced: bool = False
     level: int = 1
-    """Highest feature level that it speaks (M9)."""
+    """The highest feature level that the broker supports (M9)."""
     disk_full: bool = False
-    """It has reported that it refuses records for lack of space (M12)."""
+    """The broker has reported that it rejects records for lack of space (M12)."""
     disk_stalled: bool = False
-    """It has reported that its disk is hung or very slow (M12)."""
+    """The broker has reported that its disk is hung or very slow (M12)."""
 
 
 class Reassignment(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class PartitionState(msgspec.Struct, frozen=True):
     leader_epoch: int
     partition_epoch: int
     recovery_epoch: int = -1
-    """Leader epoch of the last election that may have lost records (M1, M5); -1 = none ever."""
+    """The leader epoch of the last election that may have lost records, or -1 if there was none (M1, M5)."""
     data_loss_possible: bool = False
     reassignment: Reassignment | None = None
     """While it is set, `replicas` holds the original replicas followed by the new ones."""
@@ -76,7 +76,7 @@ class PartitionState(msgspec.Struct, frozen=True):
 
     @property
     def id(self) -> PartitionId:
-        """Its name among brokers."""
+        """The identifier that brokers use for this partition."""
         return PartitionId(self.topic_id, self.partition)
 
     @property
@@ -110,7 +110,7 @@ class PartitionState(msgspec.Struct, frozen=True):
 
 
 class TopicState(msgspec.Struct, frozen=True):
-    """One topic. `configs` are canonical strings of what was set, defaults left out; `partitions[i]` has number i."""
+    """One topic. `configs` holds only the explicitly set values, in canonical form; `partitions[i]` has number i."""
 
     name: str
     topic_id: int
@@ -125,20 +125,23 @@ class TopicState(msgspec.Struct, frozen=True):
 
 
 def min_insync_of(configs: Mapping[str, str], replication_factor: int) -> int:
-    """M for a topic of these canonical configurations."""
+    """Return the effective `min.insync.replicas` (M in the rules), which is capped by the replication factor."""
     return min(int(configs.get(_MIN_INSYNC, _DEFAULT_MIN_INSYNC)), replication_factor)
 
 
 class ProducerIds(msgspec.Struct, frozen=True):
-    """M6. Ids below `next_id` are given out. `epochs` holds the current epoch of ids whose epoch was raised, in the
-    order of their last raise; the oldest are forgotten, a raise of a forgotten id gives a new id."""
+    """The allocated producer ids, which are those below `next_id`, and their epochs (M6).
+
+    `epochs` holds the current epoch of each id that was bumped, ordered by its last bump. The oldest entries are
+    evicted, and bumping an evicted id allocates a new id.
+    """
 
     next_id: int = 0
     epochs: Mapping[int, int] = MappingProxyType({})
 
 
 class Roster(msgspec.Struct, frozen=True):
-    """M10. Ids that were `added` as observers, those of them that are `draining`, and those `removed` for good."""
+    """The ids of brokers that were added as observers, are draining, or were permanently removed (M10)."""
 
     added: frozenset[int] = frozenset()
     draining: frozenset[int] = frozenset()
@@ -146,7 +149,7 @@ class Roster(msgspec.Struct, frozen=True):
 
 
 class MetadataImage:
-    """All of it, as it was after the command `index` (the last one that changed something; 0 = none)."""
+    """All metadata as of `index`, the Raft index of the last command that changed anything (0 if none has)."""
 
     def __init__(
         self,
@@ -172,19 +175,19 @@ class MetadataImage:
         self.topics_by_id = topics_by_id if topics_by_id is not None else {}
         self.partition_count = partition_count
         self.configs: Mapping[str, str] = MappingProxyType(dict(configs or {}))
-        """Cluster-wide values of topic configurations; a topic's own stand above them."""
+        """Cluster-wide defaults for topic configuration. A topic's own values override them."""
         self.producers = producers or ProducerIds()
         self.feature_level = feature_level
         self.roster = roster or Roster()
         self.broker_configs = broker_configs
-        """By broker id or `ALL_BROKERS`, without empty entries. The same object as long as none of it changes."""
+        """By broker id or `ALL_BROKERS`, without empty entries. Images share this object until it changes."""
         self.groups = groups
         """Consumer groups; None before `__consumer_offsets` was created (O5)."""
         self.security = security
-        """The same object as long as none of it changes."""
+        """Images share this object until it changes."""
 
     def _but(self, index: int, **changed: Any) -> MetadataImage:
-        """This image after `index`, with some parts replaced."""
+        """Return a copy of this image at `index`, with the given fields replaced."""
         parts: dict[str, Any] = {
             "brokers": self.brokers,
             "topics_by_name": self.topics_by_name,
@@ -220,15 +223,15 @@ class MetadataImage:
     __hash__ = None  # type: ignore[assignment]
 
     def topic(self, name: str) -> TopicState | None:
-        """The living topic of this name."""
+        """Return the topic with this name, if it exists."""
         return self.topics_by_name.get(name)
 
     def topic_by_id(self, topic_id: int) -> TopicState | None:
-        """The topic, unless it was deleted."""
+        """Return the topic with this id, if it exists."""
         return self.topics_by_id.get(topic_id)
 
     def partition(self, partition_id: PartitionId) -> PartitionState | None:
-        """The partition, unless its topic was deleted or has fewer."""
+        """Return the partition, or None if its topic does not exist or has no such partition."""
         topic = self.topics_by_id.get(partition_id.topic_id)
         if topic is None or not 0 <= partition_id.partition < len(topic.partitions):
             return None
@@ -236,12 +239,12 @@ class MetadataImage:
 
     @cached_property
     def topics(self) -> tuple[str, ...]:
-        """All names, sorted."""
+        """All topic names, sorted."""
         return tuple(sorted(self.topics_by_name))
 
     @cached_property
     def fenced(self) -> frozenset[int]:
-        """Brokers that may not lead."""
+        """The ids of the fenced brokers, which may not lead."""
         return frozenset(broker.broker_id for broker in self.brokers.values() if broker.fenced)
 
     @cached_property
@@ -255,7 +258,7 @@ class MetadataImage:
         return [broker for broker in self.brokers.values() if broker.broker_id not in self.roster.draining]
 
     def effective_configs(self, topic: TopicState) -> dict[str, str]:
-        """The topic's values over the cluster's; what neither sets has its built-in default."""
+        """Return the cluster defaults overridden by the topic's values. Built-in defaults are not included."""
         return {**self.configs, **topic.configs}
 
     def min_insync(self, partition: PartitionState) -> int:
@@ -266,26 +269,26 @@ class MetadataImage:
         return min_insync_of(configs if _MIN_INSYNC in configs else self.configs, len(partition.original))
 
     def with_broker(self, index: int, broker: BrokerState) -> MetadataImage:
-        """This image with `broker` in place of the one of its id."""
+        """Return a copy with `broker` added or replaced."""
         return self._but(index, brokers={**self.brokers, broker.broker_id: broker})
 
     def with_roster(self, index: int, roster: Roster) -> MetadataImage:
-        """This image with another roster, and without the brokers that it removes."""
+        """Return a copy with this roster, and without the removed brokers and their settings."""
         brokers = {key: broker for key, broker in self.brokers.items() if key not in roster.removed}
         configs = {key: values for key, values in self.broker_configs.items() if key not in roster.removed}
         return self._but(index, roster=roster, brokers=brokers, broker_configs=configs)
 
     def with_broker_configs(self, index: int, broker_id: int, configs: Mapping[str, str]) -> MetadataImage:
-        """This image with other settings for one broker, or for `ALL_BROKERS`."""
+        """Return a copy with the settings of one broker, or of `ALL_BROKERS`, replaced."""
         changed = {**self.broker_configs, broker_id: configs}
         return self._but(index, broker_configs={key: values for key, values in changed.items() if values})
 
     def with_topic(self, index: int, topic: TopicState) -> MetadataImage:
-        """This image with `topic` added, or in place of the one of its id."""
+        """Return a copy with `topic` added or replaced."""
         return self.with_topics(index, (topic,))
 
     def with_topics(self, index: int, topics: Iterable[TopicState]) -> MetadataImage:
-        """The same for many, with one copy."""
+        """Return a copy with `topics` added or replaced, copying the topic dictionaries only once."""
         by_name, by_id, count = dict(self.topics_by_name), dict(self.topics_by_id), self.partition_count
         for topic in topics:
             before = by_id.get(topic.topic_id)
@@ -294,28 +297,28 @@ class MetadataImage:
         return self._but(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
 
     def without_topic(self, index: int, topic: TopicState) -> MetadataImage:
-        """This image without `topic`, which it holds."""
+        """Return a copy without `topic`, which must exist."""
         by_name, by_id = dict(self.topics_by_name), dict(self.topics_by_id)
         del by_name[topic.name], by_id[topic.topic_id]
         count = self.partition_count - len(topic.partitions)
         return self._but(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
 
     def with_configs(self, index: int, configs: Mapping[str, str]) -> MetadataImage:
-        """This image with other cluster-wide configurations."""
+        """Return a copy with the cluster-wide topic defaults replaced."""
         return self._but(index, configs=configs)
 
     def with_producers(self, index: int, producers: ProducerIds) -> MetadataImage:
-        """This image after producer ids or epochs were given out."""
+        """Return a copy with the producer id state replaced."""
         return self._but(index, producers=producers)
 
     def with_feature_level(self, index: int, level: int) -> MetadataImage:
-        """This image at a feature level."""
+        """Return a copy at this feature level."""
         return self._but(index, feature_level=level)
 
     def with_groups(self, index: int, groups: GroupsImage) -> MetadataImage:
-        """This image with other consumer groups."""
+        """Return a copy with the consumer groups replaced."""
         return self._but(index, groups=groups)
 
     def with_security(self, index: int, security: SecurityView) -> MetadataImage:
-        """This image with other users, tokens, rules and quotas."""
+        """Return a copy with the users, tokens, ACLs and quotas replaced."""
         return self._but(index, security=security)

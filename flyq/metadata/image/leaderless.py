@@ -8,7 +8,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 
 
 def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
-    """Who could lead and does not (M0 elects nobody else), or what recovery would cost (M5)."""
+    """Describe the unavailable replicas that M0 could elect or, if there are none, the unclean recovery (M5)."""
     complete = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
     nothing = "it has no leader and cannot be read or written: "
     if complete:
@@ -30,12 +30,12 @@ def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
 
 
 def unfenced(image: MetadataImage, brokers: Collection[int]) -> list[int]:
-    """Those of them that may lead."""
+    """Return those of `brokers` that are registered and unfenced."""
     return [broker for broker in brokers if broker in image.brokers and broker not in image.fenced]
 
 
 def state_of(image: MetadataImage, broker: int) -> str:
-    """A broker in words."""
+    """Describe a broker's state for use in a message."""
     if broker not in image.brokers:
         return f"broker {broker} is not registered"
     return f"broker {broker} is fenced (no heartbeat)" if broker in image.fenced else f"broker {broker} is live"

@@ -15,12 +15,12 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 MOST = 48
-"""Keys of one dictionary, on average, before there are `STEP` times as many."""
+"""The maximum average number of keys per dictionary. Above it, the number of dictionaries is multiplied by `STEP`."""
 STEP = 8
 
 
 class PersistentMap(Generic[K, V]):
-    """See the module. Values are never None."""
+    """An immutable hash map. Values must not be None, which `changed` uses to mean deletion."""
 
     __slots__ = ("_count", "_slots")
 
@@ -40,7 +40,7 @@ class PersistentMap(Generic[K, V]):
     @overload
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: D | None = None) -> V | D | None:
-        """The value, or `default`."""
+        """Return the key's value, or `default`."""
         slots = self._slots
         return slots[hash(key) & (len(slots) - 1)].get(key, default)
 
@@ -60,12 +60,12 @@ class PersistentMap(Generic[K, V]):
             yield from slot
 
     def items(self) -> Iterator[tuple[K, V]]:
-        """All, in no order."""
+        """Iterate over the items in undefined order."""
         for slot in self._slots:
             yield from slot.items()
 
     def values(self) -> Iterator[V]:
-        """All, in no order."""
+        """Iterate over the values in undefined order."""
         for slot in self._slots:
             yield from slot.values()
 
@@ -82,7 +82,7 @@ class PersistentMap(Generic[K, V]):
         return f"PersistentMap({dict(self.items())!r})"
 
     def changed(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
-        """This map with `changes`; None takes a key away. Costs the dictionaries that are touched."""
+        """Return a map with `changes` applied; None deletes a key. Unaffected dictionaries are shared."""
         if not changes:
             return self
         if len(self._slots) == 1:
@@ -126,7 +126,7 @@ class PersistentMap(Generic[K, V]):
 
 
 def _width(count: int, width: int) -> int:
-    """How many dictionaries for `count` keys, when there are `width`: some slack, so that it does not go to and fro."""
+    """Return the number of dictionaries for `count` keys, given the current `width`. Hysteresis prevents thrashing."""
     while count > MOST * width:
         width *= STEP
     while width > 1 and count * STEP * 2 < MOST * width:

@@ -15,7 +15,7 @@ from flyq.model.security import SecurityView
 
 
 class WrittenOffset(msgspec.Struct, frozen=True, gc=False):
-    """One record of the log of an offsets partition; `entry` None is a tombstone."""
+    """One record in the log of an offsets partition. It is a tombstone if `entry` is None."""
 
     group: bytes
     topic_id: int
@@ -25,13 +25,13 @@ class WrittenOffset(msgspec.Struct, frozen=True, gc=False):
 
 
 class GroupsCreated(msgspec.Struct, frozen=True):
-    """`__consumer_offsets` is there, with no groups."""
+    """`__consumer_offsets` was created. It has no groups yet."""
 
     groups: GroupsImage
 
 
 class CoordinatorChange(msgspec.Struct, frozen=True):
-    """An offsets partition has this coordinator (or none), in this leader epoch."""
+    """The new coordinator, if any, and leader epoch of an offsets partition."""
 
     partition: int
     coordinator: int | None
@@ -45,8 +45,11 @@ class CoordinatorsChanged(msgspec.Struct, frozen=True):
 
 
 class GroupsChanged(msgspec.Struct, frozen=True):
-    """These groups of one offsets partition are so now (None: gone). `written` stands in the log from `base_offset` on,
-    in `leader_epoch`, as one batch; tombstones below `tombstones_below` have expired."""
+    """Groups of one offsets partition changed. `groups` holds their new states, with None for a deleted group.
+
+    `written` is appended to the offsets log as one batch, at `base_offset` and in `leader_epoch`. Tombstones at log
+    offsets below `tombstones_below` have expired.
+    """
 
     partition: int
     groups: tuple[tuple[bytes, GroupState | None], ...]
@@ -61,13 +64,13 @@ GroupRecord: TypeAlias = GroupsCreated | CoordinatorsChanged | GroupsChanged
 
 
 class BrokerRegistered(msgspec.Struct, frozen=True):
-    """A broker is there, with this state (M1)."""
+    """A broker registered (M1)."""
 
     broker: BrokerState
 
 
 class BrokerFencingChanged(msgspec.Struct, frozen=True):
-    """A broker may not lead any more, or may again (M2)."""
+    """A broker was fenced or unfenced (M2)."""
 
     broker_id: int
     fenced: bool
@@ -88,53 +91,53 @@ class RosterChanged(msgspec.Struct, frozen=True):
 
 
 class TopicCreated(msgspec.Struct, frozen=True):
-    """A topic is there, with all its partitions (M7)."""
+    """A topic was created, with all its partitions (M7)."""
 
     topic: TopicState
 
 
 class TopicDeleted(msgspec.Struct, frozen=True):
-    """A topic is gone, for ever under this id."""
+    """A topic was deleted. Its id is never reused."""
 
     topic_id: int
 
 
 class ConfigsChanged(msgspec.Struct, frozen=True):
-    """These are all configurations of the topic now."""
+    """A topic's configuration was replaced with `configs`."""
 
     topic_id: int
     configs: dict[str, str]
 
 
 class PartitionsAdded(msgspec.Struct, frozen=True):
-    """These partitions stand behind the topic's others now."""
+    """Partitions were appended to a topic."""
 
     topic_id: int
     partitions: tuple[PartitionState, ...]
 
 
 class PartitionsChanged(msgspec.Struct, frozen=True):
-    """These partitions have another leader, ISR or ELR now (M0)."""
+    """The new states of partitions whose replicas, leader, ISR, ELR or other fields changed (M0)."""
 
     topic_id: int
     partitions: tuple[PartitionState, ...]
 
 
 class ClusterConfigsChanged(msgspec.Struct, frozen=True):
-    """These are all cluster-wide configurations now."""
+    """The cluster-wide topic defaults were replaced with `configs`."""
 
     configs: dict[str, str]
 
 
 class BrokerConfigsChanged(msgspec.Struct, frozen=True):
-    """These are all settings of a broker, or of `ALL_BROKERS`, now."""
+    """The settings of a broker, or of `ALL_BROKERS`, were replaced with `configs`."""
 
     broker_id: int
     configs: dict[str, str]
 
 
 class ProducerIdsChanged(msgspec.Struct, frozen=True):
-    """Producer ids or epochs were given out (M6)."""
+    """Producer ids were allocated, or an epoch was bumped (M6)."""
 
     producers: ProducerIds
 
@@ -146,13 +149,13 @@ class FeatureLevelSet(msgspec.Struct, frozen=True):
 
 
 class SecurityChanged(msgspec.Struct, frozen=True):
-    """These are all users, tokens, rules and quotas now."""
+    """The users, tokens, ACLs and quotas were replaced with `view`."""
 
     view: SecurityView
 
 
 TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | PartitionsChanged
-"""Those that name a topic which is there."""
+"""Records that refer to an existing topic."""
 Record: TypeAlias = (
     BrokerRegistered
     | BrokerFencingChanged

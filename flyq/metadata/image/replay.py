@@ -34,7 +34,7 @@ from flyq.model.limits import MAX_OFFSETS_EPOCHS
 
 
 def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
-    """The image after `record` of the command `index`. The record must have been made from this image by `handle`."""
+    """Apply one record of the command at `index`. `handle` must have derived the record from this image."""
     if isinstance(record, PartitionsChanged | ConfigsChanged | PartitionsAdded):
         return image.with_topic(index, _changed(image.topics_by_id[record.topic_id], record))
     if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):
@@ -66,8 +66,10 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
 
 
 def replay_all(image: MetadataImage, index: int, records: Iterable[Record]) -> MetadataImage:
-    """The image after all records of one command. Runs of changed partitions cost one copy together: a broker that is
-    fenced may change every topic."""
+    """Apply all records of one command.
+
+    Consecutive partition changes share one copy of the image, because fencing a broker may change every topic.
+    """
     changed: dict[int, TopicState] = {}
     for record in records:
         if isinstance(record, PartitionsChanged):
@@ -93,7 +95,7 @@ def _changed(topic: TopicState, record: ConfigsChanged | PartitionsAdded | Parti
 
 
 def _replay_groups(groups: GroupsImage | None, record: GroupRecord) -> GroupsImage:
-    """The groups after `record`, which was made from `groups`."""
+    """Apply a group record, which must have been derived from `groups`."""
     if isinstance(record, GroupsCreated):
         return record.groups
     assert groups is not None
@@ -139,7 +141,7 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
 
 
 def _remembered(epochs: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
-    """The newest ones; what the oldest wrote is taken for the next one's."""
+    """Limit the epoch history to `MAX_OFFSETS_EPOCHS` entries by merging the oldest epoch into the next one."""
     if len(epochs) <= MAX_OFFSETS_EPOCHS:
         return epochs
     (_, start), (epoch, _) = epochs[0], epochs[1]

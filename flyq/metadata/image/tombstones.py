@@ -15,8 +15,7 @@ CHUNK = 256
 
 
 class Tombstone(msgspec.Struct, frozen=True, gc=False):
-    """The record at `log_offset` took away the offset of (group, topic id, partition). A newer record of the key may
-    follow."""
+    """The deletion, at `log_offset`, of a group's committed offset. A newer record with the same key may follow."""
 
     group: bytes
     topic_id: int
@@ -26,7 +25,7 @@ class Tombstone(msgspec.Struct, frozen=True, gc=False):
 
 
 class Tombstones:
-    """See the module. Log offsets rise."""
+    """An immutable sequence of tombstones in increasing log offset order."""
 
     __slots__ = ("_chunks", "_count")
 
@@ -58,7 +57,7 @@ class Tombstones:
         return made
 
     def with_more(self, newer: Sequence[Tombstone]) -> Tombstones:
-        """These and `newer`; beyond `MAX_OFFSETS_TOMBSTONES` the oldest are forgotten."""
+        """Return a copy with `newer` appended. The oldest chunks beyond `MAX_OFFSETS_TOMBSTONES` are dropped."""
         if not newer:
             return self
         chunks = self._chunks
@@ -75,7 +74,7 @@ class Tombstones:
         return Tombstones._made(chunks, count)
 
     def without_below(self, log_offset: int) -> Tombstones:
-        """Those at `log_offset` and beyond."""
+        """Return only the tombstones at or after `log_offset`."""
         gone, count, chunks = 0, self._count, self._chunks
         while gone < len(chunks) and chunks[gone][-1].log_offset < log_offset:
             count -= len(chunks[gone])

@@ -51,7 +51,7 @@ from flyq.model.messages.group import Generation
 
 
 class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """See the module."""
+    """`member` in the format above."""
 
     member_id: bytes
     epoch: int
@@ -71,7 +71,7 @@ EntryRow = tuple[int, int, int, int, bytes, int, bytes, int, int, int]
 
 
 class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """See the module."""
+    """`group` in the format above."""
 
     group_id: bytes
     emptied_ms: int
@@ -84,7 +84,7 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """See the module."""
+    """`partition` in the format above."""
 
     coordinator: int | None
     leader_epoch: int
@@ -95,14 +95,14 @@ class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields
 
 
 class GroupsRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """See the module."""
+    """`groups` in the format above."""
 
     topic_id: int
     partitions: list[OffsetsPartitionRow]
 
 
 def groups_fields(groups: GroupsImage) -> list[Any]:
-    """`groups` as plain values."""
+    """Convert all groups to plain values for the snapshot."""
     return [groups.topic_id, [_partition_fields(partition) for partition in groups.partitions]]
 
 
@@ -122,7 +122,7 @@ def _first(item: tuple[Any, Any]) -> Any:
 
 
 def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
-    """The group as plain values."""
+    """Convert one group to plain values for the snapshot."""
     members = [
         [
             m.member_id,
@@ -155,7 +155,7 @@ def _plain(value: object) -> Any:
 
 
 def groups_from(row: GroupsRow) -> GroupsImage:
-    """The state that `row` tells of. Raises `CorruptState` when it contradicts itself."""
+    """Build the groups from a decoded row. Raises `CorruptState` if the row is inconsistent."""
     if not row.partitions:
         raise CorruptState("the metadata snapshot has groups without offsets partitions")
     image = GroupsImage(row.topic_id, tuple(_partition(number, found) for number, found in enumerate(row.partitions)))

@@ -34,7 +34,7 @@ class UserRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """See the module."""
+    """`security` in the format above."""
 
     enabled: bool
     secret: bytes
@@ -46,7 +46,7 @@ class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def security_fields(view: SecurityView) -> list[Any]:
-    """`view` as plain values."""
+    """Convert the security state to plain values for the snapshot."""
     users = [
         [u.name, u.created_ms, u.changed_index, None if u.scram is None else list(msgspec.structs.astuple(u.scram))]
         + ([] if u.scram_sha512 is None else [list(msgspec.structs.astuple(u.scram_sha512))])
@@ -63,7 +63,7 @@ def security_fields(view: SecurityView) -> list[Any]:
 
 
 def security_from(row: SecurityRow) -> SecurityView:
-    """The state that `row` tells of. Raises `CorruptState` when it contradicts itself."""
+    """Build the security state from a decoded row. Raises `CorruptState` if the row is inconsistent."""
     users = {
         u.name: User(
             u.name, _credential(u.scram), u.created_ms, u.changed_index, _credential(u.scram_sha512),

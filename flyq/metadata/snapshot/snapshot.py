@@ -97,7 +97,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def encode_image(image: MetadataImage) -> bytes:
-    """The snapshot of `image`."""
+    """Encode the image in the lowest snapshot version that can hold it."""
     brokers = [broker_fields(broker) for _, broker in sorted(image.brokers.items())]
     topics = [topic_fields(topic) for _, topic in sorted(image.topics_by_id.items())]
     producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
@@ -115,17 +115,17 @@ def encode_image(image: MetadataImage) -> bytes:
 
 
 def broker_config_fields(image: MetadataImage) -> list[Any]:
-    """The settings of brokers as plain values."""
+    """Convert the brokers' settings to plain values for the snapshot."""
     return [[broker_id, dict(image.broker_configs[broker_id])] for broker_id in sorted(image.broker_configs)]
 
 
 def topic_fields(t: TopicState) -> list[Any]:
-    """The topic as plain values."""
+    """Convert a topic to plain values for the snapshot."""
     return [t.name, t.topic_id, dict(t.configs), t.created_ms, [_partition_fields(p) for p in t.partitions]]
 
 
 def broker_fields(b: BrokerState) -> list[Any]:
-    """The broker as plain values."""
+    """Convert a broker to plain values for the snapshot."""
     endpoints = {name: [at.host, at.port] for name, at in b.endpoints.items()}
     disk = [b.disk_full, b.disk_stalled]
     return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level, *(disk if any(disk) else [])]
@@ -148,7 +148,7 @@ def _partition_fields(p: PartitionState) -> list[Any]:
 
 
 def decode_image(data: bytes) -> MetadataImage:
-    """The image that `data` holds. Raises `CorruptState`."""
+    """Decode a snapshot. Raises `CorruptState` if it is malformed, inconsistent or of an unknown version."""
     try:
         value = cbor.decode(data)
         if isinstance(value, list) and value and value[0] not in _READABLE:
